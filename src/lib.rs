@@ -44,7 +44,7 @@ mod program;
 pub mod testing;
 
 pub use api::{Cluster, Config, Handle, Server};
-pub use node::config::SetError;
+pub use config::SetError;
 #[doc(hidden)]
 pub use program::main;
 

@@ -15,9 +15,9 @@ use std::process::ExitCode;
 
 use base::io::clock;
 use base::text::{repr, split_args};
-use node::aof::check::{self, Console};
-use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
-use node::config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
+use config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
+use config::{Config, ConfigSources, Directory, LoadError, StartupLogLine, absolute_path};
+use persistence::aof::check::{self, Console};
 use server::process::{Signals, checks, daemon, entrypoint, logging, title};
 
 use crate::api::{Server, cluster as local_cluster};
@@ -169,7 +169,7 @@ fn run_other_tool(argv: &[Vec<u8>]) -> Result<(), ExitCode> {
     }
     if is_invoked_as("cli") {
         let table = || commands::table(&Config::default()).expect("no command is renamed");
-        return Err(cli::run(&name, argv.get(1..).unwrap_or_default(), table));
+        return Err(tools::run(&name, argv.get(1..).unwrap_or_default(), table));
     }
     if is_invoked_as("check-rdb") {
         return Err(check_rdb(argv));

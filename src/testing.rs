@@ -9,13 +9,13 @@ use base::io::clock;
 use base::resp::OwnedArgs;
 pub use base::rng::Rng;
 pub use base::text::repr;
-use node::clients::client::ClientFlags;
-use node::clients::{Client, ClientId};
-use node::config::Config;
-use node::core::{Core, Now};
-pub use node::dispatch::command::{Command, Flags, Group};
-pub use node::dispatch::syntax::{Argument, ArgumentType, arguments_of};
-use node::dispatch::{Table, execute};
+use clients::client::ClientFlags;
+use clients::{Client, ClientId};
+use config::Config;
+use engine::core::{Core, Now};
+pub use engine::dispatch::command::{Command, Flags, Group};
+pub use engine::dispatch::syntax::{Argument, ArgumentType, arguments_of};
+use engine::dispatch::{Table, execute};
 
 pub use crate::modules::{omit_all as omit_all_modules, register as register_modules};
 
@@ -45,7 +45,8 @@ impl DetachedNode {
         // Fix the process-wide hash seed now. Otherwise, another test's node could choose it while
         // this node already has keys.
         hash::choose_seed(None);
-        let core = Core::new(config, table.full_names(), Now::at(clock::unix_us()));
+        let core =
+            Core::new(config, table.full_names(), commands::PLUGINS, Now::at(clock::unix_us()));
         DetachedNode { core, table, clients: 0 }
     }
 
@@ -65,8 +66,8 @@ mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     use base::resp::Error;
-    use node::dispatch::Context;
-    use node::dispatch::declare::*;
+    use engine::dispatch::Context;
+    use engine::dispatch::declare::*;
     use storage::keyspace::FreeMode;
 
     use super::{Config, DetachedNode, Table};

@@ -1,8 +1,8 @@
 //! Checks the rules of the source code that clippy cannot check: the length of lines, which
-//! modules may use the system, and calls that hide a condition. The tests read the source as text.
-//! The compiler checks the layers, because each is a crate.
+//! modules may use the system, calls that hide a condition, and the direction of imports inside a
+//! crate. The tests read the source as text. The compiler checks the layers between the crates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -13,11 +13,18 @@ const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
     ("mio", &["base/io", "server/process"]),
     ("socket2", &["base/io", "server/process"]),
-    ("fs", &["base/io", "base/alloc", "node/config/load", "server/process", "cli", "program"]),
+    ("fs", &["base/io", "base/alloc", "config/load", "server/process", "tools", "program"]),
     // The state of a subject belongs to a type of its own, and not to these two.
     ("impl EventLoop", &["server/event_loop"]),
-    ("impl Core", &["node/core"]),
+    ("impl Core", &["engine/core"]),
 ];
+
+/// The crates in which the imports between top-level directories must point one way.
+const LAYERED_CRATES: &[&str] =
+    &["config", "clients", "persistence", "proxy", "engine", "change_feed"];
+
+/// The crates that reach the change feed only through traits. Its directive is in `config`.
+const BELOW_CHANGE_FEED: &[&str] = &["clients", "persistence", "proxy", "engine"];
 
 /// Calls that hide a condition or an effect. Code in `src` uses `if` or `match` instead.
 const DISGUISES: &[&str] = &[".filter(|_|", ".inspect("];
@@ -193,10 +200,63 @@ fn check_words(source: &Source, findings: &mut Findings) {
             note(call, word_starts(&source.code, call).count());
         }
     }
+    if BELOW_CHANGE_FEED.iter().any(|name| source.is_in(name)) {
+        // Slot migrations carry lineages, whose rules are in a crate below.
+        let code = source.code.replace("consensus::change_feed", "");
+        let count = code.matches("change_feed").count() + code.matches("ChangeFeed").count();
+        note("names the change feed", count);
+    }
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {
             note(word, word_starts(source.without_tests(), word).count());
         }
+    }
+}
+
+/// The names at the root of its crate to which a file refers. `depth` is the number of modules from
+/// the root down to the file.
+fn names_from_root(source: &Source, depth: usize) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    for prefix in ["crate::".to_string(), "super::".repeat(depth)] {
+        let code = source.without_tests();
+        for (at, _) in code.match_indices(&prefix) {
+            let rest = &code[at + prefix.len()..];
+            let paths = match rest.strip_prefix('{') {
+                Some(list) => list.split(';').next().unwrap_or_default().split(',').collect(),
+                None => vec![rest],
+            };
+            for path in paths {
+                let path = path.trim_start();
+                names.insert(&path[..path.bytes().take_while(|&byte| is_word(byte)).count()]);
+            }
+        }
+    }
+    names
+}
+
+/// Finds the top-level directories of a crate that are on an import cycle, or that import one.
+fn check_layers(sources: &[Source], crate_name: &str, findings: &mut Findings) {
+    let root = format!("src/{crate_name}/");
+    let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for source in sources {
+        let Some(path) = source.path.strip_prefix(&root) else { continue };
+        let Some((directory, _)) = path.split_once('/') else { continue };
+
+        let depth = path.trim_end_matches("/mod.rs").split('/').count();
+        let mut names = names_from_root(source, depth);
+        names.remove(directory);
+        imports.entry(directory).or_default().append(&mut names);
+    }
+
+    // Remove the lowest layer until none is left.
+    while let Some((&lowest, _)) =
+        imports.iter().find(|(_, names)| !names.iter().any(|name| imports.contains_key(name)))
+    {
+        imports.remove(lowest);
+    }
+    for (directory, names) in &imports {
+        let count = names.iter().filter(|name| imports.contains_key(*name)).count();
+        findings.insert(("import cycle", format!("{root}{directory}")), count);
     }
 }
 
@@ -226,12 +286,19 @@ fn the_source_is_tidy() {
     for dir in ["src", "tests", "benches"] {
         rust_files(&root.join(dir), &mut files);
     }
-    let mut findings = Findings::new();
+
+    let mut sources = Vec::new();
     for file in &files {
         let path = file.strip_prefix(root).unwrap_or(file).to_string_lossy().into_owned();
         let text = fs::read_to_string(file).unwrap_or_else(|e| panic!("{path}: {e}"));
-        findings.append(&mut check(&Source::new(&path, text)));
+        sources.push(Source::new(&path, text));
     }
+
+    let mut findings: Findings = sources.iter().flat_map(check).collect();
+    for crate_name in LAYERED_CRATES {
+        check_layers(&sources, crate_name, &mut findings);
+    }
+
     let problems: Vec<_> =
         findings.iter().map(|((rule, place), n)| format!("{rule}: {place} ({n})")).collect();
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
@@ -249,22 +316,41 @@ fn strings_and_comments_are_not_code() {
 }
 
 #[test]
+fn imports_between_directories_point_one_way() {
+    let has_cycle = |lower_path: &str, lower_text: &str| {
+        let sources = [
+            Source::new("src/engine/upper/mod.rs", "use crate::lower::A;".to_string()),
+            Source::new(lower_path, lower_text.to_string()),
+        ];
+        let mut findings = Findings::new();
+        check_layers(&sources, "engine", &mut findings);
+        !findings.is_empty()
+    };
+
+    assert!(has_cycle("src/engine/lower/x.rs", "crate::upper::run()"));
+    assert!(has_cycle("src/engine/lower/x.rs", "use crate::{other, upper};"));
+    assert!(has_cycle("src/engine/lower/mod.rs", "use super::upper::B;"));
+    assert!(!has_cycle("src/engine/lower/x.rs", "use super::upper::B; // crate::upper"));
+}
+
+#[test]
 fn every_rule_finds_its_violation() {
     let offences = [
         ("columns", "x".repeat(101)),
         ("mio", "use mio::Poll;".to_string()),
         ("fs", "use std::{fs, io};".to_string()),
         ("impl Core", "impl Core {}".to_string()),
+        ("names the change feed", "core.config.change_feed_size".to_string()),
         (".filter(|_|", "link.filter(|_| is_due)".to_string()),
         (".inspect(", "next.inspect(|next| accept(next))".to_string()),
         ("#[ignore", "#[ignore = \"slow\"]".to_string()),
         ("fixme in a comment", concat!("// FIX", "ME later").to_string()),
     ];
     for (rule, text) in offences {
-        let findings = check(&Source::new("src/node/dispatch/x.rs", format!("//! x\n{text}\n")));
+        let findings = check(&Source::new("src/engine/dispatch/x.rs", format!("//! x\n{text}\n")));
         let rules: Vec<&str> = findings.keys().map(|(rule, _)| *rule).collect();
         assert_eq!(rules, [rule], "{text}");
     }
     let in_tests = "//! x\nmod tests {\n    use std::fs;\n}\n";
-    assert!(check(&Source::new("src/node/dispatch/x.rs", in_tests.to_string())).is_empty());
+    assert!(check(&Source::new("src/engine/dispatch/x.rs", in_tests.to_string())).is_empty());
 }

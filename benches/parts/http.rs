@@ -10,10 +10,9 @@ use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
-use cluster::BootstrapNode;
-use cluster::{Cluster, ClusterSettings, NodeAddress, NodeId, ShardId};
-use node::config::Config;
-use node::core::{Core, Now};
+use cluster::{BootstrapNode, Cluster, ClusterSettings, NodeAddress, NodeId, ShardId};
+use config::Config;
+use engine::core::{Core, Now};
 use server::http;
 use storage::value::NewValue;
 
@@ -36,7 +35,7 @@ fn core() -> Core {
     let config = Config::default().set("cluster-enabled", "yes").expect("a directive");
     let names = commands::table(&config).expect("a table of commands").full_names();
     let now = Now::at(1_700_000_000_000_000);
-    let mut core = Core::new(config, names, now);
+    let mut core = Core::new(config, names, commands::PLUGINS, now);
     for _ in 0..CLIENTS {
         core.clients.add(now.ms());
     }

@@ -5,11 +5,11 @@ use std::hint::black_box;
 
 use base::resp::OwnedArgs;
 use bench::{Options, Result, Subcommand};
-use node::clients::Client;
-use node::config::Config;
-use node::core::{Core, Now};
-use node::dispatch::Table;
-use node::dispatch::execute::{Request, process};
+use clients::Client;
+use config::Config;
+use engine::core::{Core, Now};
+use engine::dispatch::Table;
+use engine::dispatch::execute::{Request, process};
 
 use crate::timing::Timer;
 
@@ -31,7 +31,7 @@ impl Bench {
         let config = Config::default();
         let table = commands::table(&config).expect("the table builds");
         let now = Now::at(1_700_000_000_000_000);
-        let mut core = Core::new(config, table.full_names(), now);
+        let mut core = Core::new(config, table.full_names(), commands::PLUGINS, now);
         let token = core.clients.add(now.ms());
         let mut client = core.clients.take(token).expect("just added");
         client.reset_user(&core.acl);

@@ -17,10 +17,10 @@ SEEDS = 10
 
 MODELS = "-p redis-rust-consensus --test models"
 SERVER = "-p redis-rust --test change_feed"
-CLI = "-p redis-rust-cli --lib"
+CLI = "-p redis-rust-tools --lib"
 
 RULES = "consensus/change_feed/"
-NODE = "node/change_feed/"
+NODE = "change_feed/"
 
 
 # Each of these returns the runs to try, as a test program, a filter and environment variables.
@@ -81,18 +81,18 @@ MUTATIONS = [
     ("5-migrates-no-standby-state", STANDBY,
      (NODE + "standby/ownership.rs", "if «roles.is_empty()» { None }", "true")),
     ("6-scripts-bypass-the-log", SINGLE,
-     ("node/core/replication.rs", "|| «self.change_feed.logged.lineage.is_on()»", "false")),
+     ("engine/core/replication.rs", "|| «self.data_rules().needs_complete_log»", "false")),
     ("7-parses-from-the-cursor", test(SERVER, "a_cursor_cannot_point_into"),
      (NODE + "reader/scan.rs", "boundary.ok_or(LogReadError::Behind)",
       "boundary.map(|mut forged| { forged.offset = from; forged }).ok_or(LogReadError::Behind)")),
     ("8-applies-without-comparing", STANDBY,
      (NODE + "standby/apply.rs", "slot.cursor == header.from", "true")),
     ("8-standby-expires-keys", test(SERVER, "expired_data_and_the_cursor_survive"),
-     ("node/core/replication.rs", "else if «self.change_feed.is_standby()»", "false")),
+     ("engine/core/replication.rs", "else if «self.is_standby()»", "false")),
     ("9-apply-demotes", STANDBY,
      (NODE + "standby/apply.rs", "«check_primary(ctx.core)»?", "super::demote(ctx.core)")),
     ("10-counts-incomplete-generations", test(CLI, "restores_match_the_history"),
-     ("cli/archive/retention.rs", "usize::from(«status.is_complete()»)", "true")),
+     ("tools/archive/retention.rs", "usize::from(«status.is_complete()»)", "true")),
 ]
 
 

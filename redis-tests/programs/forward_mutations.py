@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Disables each rule of src/node/proxy in turn. Some simulator seed must fail for each.
+"""Disables each rule of src/proxy in turn. Some simulator seed must fail for each.
 
     forward_mutations.py [--check] [NAME...]
 """
@@ -18,9 +18,9 @@ MUTATIONS = [
      "unanswered.any(|sub| !sub.traits.is_repeatable)", "false"),
     ("2-trusts-error-texts", "pipelines_keep", "proxy/batch/receive.rs", "Refusal::parse(&reply)",
      'Refusal::parse(&reply).or(reply.starts_with(b"-MOVED").then_some(Refusal::Behind))'),
-    ("3-runs-the-rest", "pipelines_keep", "dispatch/proxy/upstream.rs",
+    ("3-runs-the-rest", "pipelines_keep", "engine/dispatch/proxy/upstream.rs",
      "link.verdict = «BatchVerdict::Refused»", "BatchVerdict::Runs"),
-    ("4-runs-beside-a-batch", "pipelines_keep", "dispatch/proxy/routing.rs",
+    ("4-runs-beside-a-batch", "pipelines_keep", "engine/dispatch/proxy/routing.rs",
      "if «core.proxy.has_open_batch(client)» {\n        return Some(",
      "core.proxy.has_open_batch(client) "
      "&& !matches!(decide(core, client, table, request), Ok(Step::RunHere))"),
@@ -29,7 +29,7 @@ MUTATIONS = [
     ("5-keeps-dead-links", "dropped_links", "proxy/links.rs", "if «was_connecting» &&", "false"),
     ("5-always-waits", "requests_for_a_lost", "proxy/batch/receive.rs",
      "outages.is_lasting(slot, env.cluster, env.now_ms)", "false"),
-    ("5-retries-for-nobody", "a_request_is_not", "proxy/mod.rs",
+    ("5-retries-for-nobody", "a_request_is_not", "proxy/lib.rs",
      "session.is_abandoned = «true»", "false"),
     ("polls-have-no-deadline", "a_silent_node", "proxy/failures.rs",
      "deadline_ms <= env.now_ms", "false"),
@@ -41,7 +41,7 @@ MUTATIONS = [
      "self.close_standalone_subscribers(reason)", "()"),
     ("invalidations-are-not-repeated", "listeners_miss", "proxy/traffic.rs",
      "!early.is_empty()", "false"),
-    ("caches-ignore-slot-moves", "a_cached_miss", "core/clients.rs",
+    ("caches-ignore-slot-moves", "a_cached_miss", "engine/core/clients.rs",
      "self.clients.tracking().lags_behind(cluster)", "false"),
 ]
 
@@ -51,5 +51,5 @@ def runs_of(scenario):
 
 
 if __name__ == "__main__":
-    run_with_tests("proxy", [(name, runs_of(scenario), (f"node/{file}", place, new))
+    run_with_tests("proxy", [(name, runs_of(scenario), (file, place, new))
                              for name, scenario, file, place, new in MUTATIONS])

@@ -9,7 +9,7 @@ use base::io::net::{Connector, Destination};
 use base::limits::BOOTSTRAP_NODES_MAX;
 use base::resp::Outgoing;
 use base::rng;
-use node::config::{Config, LogLevel, Seed};
+use config::{Config, LogLevel, Seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tempfile::TempDir;

@@ -4,19 +4,19 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 
-use node::config::SetError;
+use config::SetError;
 
 /// The configuration of a node: a value for each directive of `redis.conf`.
 //
 // This wrapper keeps the fields of the internal type out of the public API. Because every use of
 // the library starts by creating a `Config`, its constructors also register the modules.
 #[derive(Clone, Debug)]
-pub struct Config(pub(crate) node::config::Config);
+pub struct Config(pub(crate) config::Config);
 
 impl Default for Config {
     fn default() -> Self {
         crate::modules::register();
-        Config(node::config::Config::default())
+        Config(config::Config::default())
     }
 }
 
@@ -86,6 +86,6 @@ impl Config {
     /// the line.
     pub fn from_args<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> io::Result<Self> {
         crate::modules::register();
-        node::config::Config::from_args(args).map(Config)
+        config::Config::from_args(args).map(Config)
     }
 }

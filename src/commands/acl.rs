@@ -1,4 +1,4 @@
-//! The ACL command. Rules are parsed and enforced by `node::acl`.
+//! The ACL command. Rules are parsed and enforced by `config::acl`.
 //!
 //! In proxy mode, where a cluster acts as one server, users are the same on all nodes. SETUSER and
 //! DELUSER then only compute the new definitions, and `sharing::run` applies them on every node.
@@ -9,12 +9,12 @@ use base::resp::cursor::parse_i64;
 use base::resp::{Args, Error, Reply};
 use base::rng;
 use cluster::shared::ItemKind;
-use node::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
-use node::config::OPEN_BUS;
-use node::core::Core;
-use node::dispatch::command::Categories;
-use node::dispatch::declare::*;
-use node::dispatch::{Context, permissions, sharing};
+use config::OPEN_BUS;
+use config::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
+use engine::core::Core;
+use engine::dispatch::command::Categories;
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, permissions, sharing};
 
 /// The number of entries that ACL LOG shows by default.
 const LOG_COUNT: i64 = 10;

@@ -1,12 +1,12 @@
-//! BACKUP: writes a backup of this node to its own disk ([`node::aof::backup`]).
+//! BACKUP: writes a backup of this node to its own disk (`persistence::aof::backup`).
 
 use std::os::unix::ffi::OsStrExt;
 
 use base::resp::Error;
-use node::clients::client::{Awaited, Deadline};
-use node::dispatch::Context;
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use clients::client::{Awaited, Deadline};
+use engine::dispatch::Context;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 fn start(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.lacks_data() {

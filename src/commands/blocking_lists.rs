@@ -4,10 +4,10 @@
 use std::ops::Range;
 
 use base::resp::Error;
-use node::clients::client::Deadline;
-use node::core::value_limits::of_lists as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use clients::client::Deadline;
+use engine::core::value_limits::of_lists as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::waiting::WaitFor;
 use storage::value::list::End;
 

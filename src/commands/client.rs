@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use base::limits::CLIENT_NAME_BYTES_MAX;
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use node::clients::client::{ClientFlags, ClientId};
-use node::clients::pause::{PauseBy, PauseMode};
-use node::core::Task;
-use node::dispatch::blocked::{self, WaitEnd};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, proxy};
+use clients::client::{ClientFlags, ClientId};
+use clients::pause::{PauseBy, PauseMode};
+use engine::core::Task;
+use engine::dispatch::blocked::{self, WaitEnd};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, proxy};
 
 use self::filter::{ClientFilter, FilterPurpose};
 use super::tracking;

@@ -2,12 +2,12 @@
 
 use base::glob;
 use base::resp::{Error, Reply};
-use node::dispatch::command::Categories;
-use node::dispatch::declare::*;
-use node::dispatch::keyspec::{self, BeginSearch, Find, KeyFlags, KeySearch};
-use node::dispatch::syntax::{self, Argument, ArgumentType};
-use node::dispatch::{Context, Registered, Table};
-use node::module;
+use engine::dispatch::command::Categories;
+use engine::dispatch::declare::*;
+use engine::dispatch::keyspec::{self, BeginSearch, Find, KeyFlags, KeySearch};
+use engine::dispatch::syntax::{self, Argument, ArgumentType};
+use engine::dispatch::{Context, Registered, Table};
+use engine::module;
 
 const COMMAND_SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", 2, command_count)

@@ -3,9 +3,9 @@
 
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::observe::command_log::LogKind;
+use clients::observe::command_log::LogKind;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 /// The default number of entries to show.
 const COUNT: usize = 10;

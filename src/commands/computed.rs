@@ -2,7 +2,7 @@
 //! geospatial indexes.
 
 use base::numbers;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::data::listpack::Element;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{Expiry, FreeMode};

@@ -7,13 +7,13 @@
 use base::glob;
 use base::resp::{Args, Error};
 use base::text::strerror;
-use node::acl::{Acl, DEFAULT_USER};
-use node::config::{
+use config::acl::{Acl, DEFAULT_USER};
+use config::{
     ConfigCaller, ConfigChange, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable,
 };
-use node::core::{Core, Task};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, permissions, sharing};
+use engine::core::{Core, Task};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, permissions, sharing};
 
 /// The index of the first pair of CONFIG SET, and of the first pattern of CONFIG GET.
 const FIRST: usize = 2;

@@ -2,13 +2,12 @@
 
 use base::resp::cursor::{parse_i32, parse_i64};
 use base::resp::{Error, Protocol};
+use clients::client::ClientFlags;
 use cluster::entries::{EntrySource, is_entry};
-use node::acl::{Credential, DEFAULT_USER, DenialReason, hash_of_password};
-use node::clients::client::ClientFlags;
-use node::dispatch::declare::*;
-use node::dispatch::{Context, proxy, transaction};
-use storage::log::LogMark;
-use storage::log::SELECT_UNSHARDED;
+use config::acl::{Credential, DEFAULT_USER, DenialReason, hash_of_password};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, proxy, transaction};
+use storage::log::{LogMark, SELECT_UNSHARDED};
 
 use super::client::check_name;
 
@@ -166,7 +165,7 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.must_obey()
         && let Some(text) = ctx.args.get(1)
     {
-        node::change_feed::entries::replay(ctx.core, text)
+        change_feed::entries::replay(ctx.core, text)
             .map_err(|error| Error::err(format!("Invalid change feed entry: {error}")))?;
     }
 

@@ -9,8 +9,6 @@ mod inspect;
 mod protocol;
 mod settings;
 
-pub use self::digest::value_digest;
-
 use std::alloc::{Layout, handle_alloc_error};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -19,12 +17,14 @@ use base::glob;
 use base::io::clock;
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use node::core::Task;
-use node::core::tasks::Reload;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::Task;
+use engine::core::tasks::Reload;
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, standby};
 use storage::keyspace::{ExpireMode, Lookup};
 use storage::value::NewValue;
+
+pub use self::digest::value_digest;
 
 type Subcommand = fn(&mut Context<'_>) -> Result<(), Error>;
 
@@ -210,7 +210,7 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     if how.noflush {
         // A standby would keep its newer keys, but return to the position in the file.
-        node::change_feed::standby::check_writable(ctx.core)?;
+        standby::check_writable(ctx.core)?;
     }
 
     let in_exec = !ctx.is_alone();
@@ -261,7 +261,7 @@ fn sleep(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// POPULATE count [prefix] [size]
 fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_loaded(ctx)?;
-    node::change_feed::standby::check_writable(ctx.core)?;
+    standby::check_writable(ctx.core)?;
     let count = parse_positive(ctx.args.at(2))?;
     let prefix = ctx.args.get(3).unwrap_or(b"key");
     let size = ctx.args.get(4).map_or(Ok(0), parse_positive)?;
@@ -280,7 +280,7 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     ctx.core.replication.note_own_change();
     // The keys may fall into any slot, even a hidden one.
-    node::change_feed::lineage::forget_hidden(ctx.core);
+    change_feed::lineage::forget_hidden(ctx.core);
     let mut name = Vec::new();
     let mut value = Vec::new();
     for index in 0..count {

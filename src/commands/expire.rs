@@ -4,7 +4,7 @@ pub(crate) mod elements;
 
 use base::resp::Error;
 use base::resp::cursor::{Cursor, parse_i64};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key, Lookup};
 

@@ -2,12 +2,12 @@
 //! writes. `replication/failover.rs` does the rest.
 
 use base::resp::Error;
-use node::clients::pause::{PauseBy, PauseMode};
-use node::config::ReplicaOf;
-use node::core::Task;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::replication::FailoverRequest;
+use clients::pause::{PauseBy, PauseMode};
+use config::ReplicaOf;
+use engine::core::Task;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
+use persistence::replication::FailoverRequest;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
 pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -9,8 +9,8 @@ use std::ops::Range;
 use base::resp::cursor::{parse_i32, parse_i64};
 use base::resp::{Args, Cursor, Error};
 use base::text::error_text;
-use node::dispatch::Context;
-use node::dispatch::command::Group;
+use engine::dispatch::Context;
+use engine::dispatch::command::Group;
 use storage::value::expiring::ElementKind;
 use storage::value::hash::EXPIRIES_MS;
 

@@ -7,9 +7,9 @@
 use base::numbers;
 use base::resp::cursor::{Cursor, Keyword, parse_i32};
 use base::resp::{Args, Error, Reply};
-use node::core::value_limits::of_zsets as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_zsets as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::data::geohash::{Outline, Point, Shape};
 use storage::data::listpack::Element;
 use storage::value::Zset;

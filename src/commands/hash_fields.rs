@@ -3,8 +3,8 @@
 //! HSETEX and HGETDEL exist since Redis 8. `field_options` parses the arguments.
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::value::Hash;
 
 use super::expire::elements::{self, ElementChanges, prefer_wrong_type, propagate_elements};

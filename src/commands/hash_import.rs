@@ -1,11 +1,11 @@
 //! HIMPORT creates many hashes with the same fields, whose names the client sends only once
-//! ([`node::clients::fieldsets`]). The hashes are ordinary ones, and are propagated with HSET.
+//! (`clients::fieldsets`). The hashes are ordinary ones, and are propagated with HSET.
 
 use base::resp::{Args, Error};
-use node::clients::fieldsets::NAME_INDEX;
-use node::core::value_limits::of_hashes as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use clients::fieldsets::NAME_INDEX;
+use engine::core::value_limits::of_hashes as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::{Expiry, FreeMode};
 use storage::value::{Hash, NewValue, Value, ValueType};
 

@@ -9,11 +9,11 @@ use base::limits::SLOTS;
 use base::numbers::parse_i64;
 use base::resp::{Cursor, Error, Reply};
 use base::slots::Slot;
+use clients::observe::hot_keys::{HotKeys, HotKeysOptions, Ranking};
 use cluster::{SlotSet, all_slots};
-use node::core::Core;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::observe::hot_keys::{HotKeys, HotKeysOptions, Ranking};
+use engine::core::Core;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 use super::cluster::slot_stats::parse_slot;
 

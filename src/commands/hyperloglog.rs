@@ -1,8 +1,8 @@
 //! HyperLogLog commands. A HyperLogLog is a string. `data::hyperloglog` defines its format.
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::data::hyperloglog::{self as hll, Corrupt, HllEncoding, REGISTERS, Union};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{ExpireMode, Key, RecordMut};
@@ -92,6 +92,7 @@ pub(super) fn pfcount(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
     let key = ctx.key(1);
     let db = ctx.client.db;
+    let is_standby_read = ctx.core.is_standby() && !ctx.client.replays();
     let keyspace = &mut ctx.core.keyspace;
     let Some(record) = keyspace.lookup_read(db, &key) else { return Ok(0) };
     let (string, _) = read_hll(record)?;
@@ -104,7 +105,6 @@ fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
     }
 
     let estimate = hll::estimate(string).map_err(corrupt);
-    let is_standby_read = ctx.core.change_feed.is_standby() && !ctx.client.replays();
     if keyspace.expire_mode() == ExpireMode::Await || is_standby_read {
         // This node may not propagate writes right now, so the estimate is not cached.
         return estimate;

@@ -3,7 +3,7 @@
 use base::long_double::LongDouble;
 use base::numbers;
 use base::resp::{Cursor, Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{Expiry, Key};
 use storage::value::{NewValue, Record};

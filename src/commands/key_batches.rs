@@ -4,7 +4,7 @@
 
 use arrayvec::ArrayVec;
 use base::slots::SlotFinder;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 
 /// The number of keys per batch. It is large enough to hide a cache miss, and small enough for the

@@ -5,9 +5,8 @@ pub(crate) mod bless;
 
 use base::resp::cursor::parse_i32;
 use base::resp::{Args, Error};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::module::linked_keys;
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, linked_keys};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key, Lookup};
 use storage::value::Record;

@@ -5,10 +5,10 @@ mod doctor;
 mod graph;
 
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::dispatch::registry::Registered;
-use node::observe::stats::CommandStats;
+use clients::observe::stats::CommandStats;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
+use engine::dispatch::registry::Registered;
 
 pub fn latency_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     let report = doctor::report(ctx.core);

@@ -3,7 +3,7 @@
 //! the length, one row is enough.
 
 use base::resp::{Cursor, Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::strings::string_bytes;
 

@@ -75,14 +75,19 @@ mod zsets;
 use std::io;
 use std::sync::LazyLock;
 
-use node::config::{Config, LoadError};
-use node::dispatch::command::Group;
-use node::dispatch::{Command, Table};
+use ::config::{Config, LoadError};
+use change_feed::ChangeFeedPlugin;
+use engine::core::plugin::Plugin;
+use engine::dispatch::command::Group;
+use engine::dispatch::{Command, Table};
+
+/// The plugins that a node must have for these commands.
+pub static PLUGINS: &[&dyn Plugin] = &[&ChangeFeedPlugin];
 
 /// Returns the tables of all families and of all modules. A node builds its command table from
 /// them.
 pub fn families() -> Vec<&'static [Command]> {
-    let of_modules = node::module::all().iter().map(|module| module.commands);
+    let of_modules = engine::module::all().iter().map(|module| module.commands);
     BUILT_IN.iter().copied().chain(of_modules).collect()
 }
 

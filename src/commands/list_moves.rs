@@ -2,8 +2,8 @@
 //! and pushes, which every replica understands.
 
 use base::resp::{Arg, Error};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::waiting::WaitFor;
 use storage::value::Text;
 use storage::value::list::End;

@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use base::resp::cursor::{parse_i64, parse_range};
 use base::resp::{Arg, Cursor, Error, Reply};
-use node::core::value_limits::of_lists as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_lists as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::data::listpack::Needle;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key, RecordMut};

@@ -4,7 +4,7 @@
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
 use base::rng::Rng;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 /// The maximum size of a drawing. It limits the work that a client can cause.
 const COLUMNS_MAX: i64 = 1000;

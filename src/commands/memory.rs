@@ -5,11 +5,11 @@ mod doctor;
 use base::alloc;
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
-use node::core::Core;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::memory::MemoryUsage;
-use node::observe::system::System;
+use clients::memory::MemoryUsage;
+use clients::observe::system::System;
+use engine::core::Core;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
     let clients_bytes = ctx.core.clients.memory(Some(ctx.client));

@@ -2,9 +2,9 @@
 //! error.
 
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::module;
+use config::module_registry;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
@@ -31,8 +31,8 @@ pub fn module_list(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Writes the list of modules, for MODULE LIST and HELLO.
 pub(super) fn write_list(reply: &mut Reply) {
-    reply.array(module::listed().count());
-    for module in module::listed() {
+    reply.array(module_registry::listed().count());
+    for module in module_registry::listed() {
         reply.map(4);
         reply.bulk(b"name");
         reply.bulk(module.name.as_bytes());

@@ -2,9 +2,9 @@
 //! time. They are declared in `keys`.
 
 use base::resp::Error;
-use node::config::MaxmemoryPolicy;
-use node::core::Core;
-use node::dispatch::Context;
+use config::MaxmemoryPolicy;
+use engine::core::Core;
+use engine::dispatch::Context;
 use storage::keyspace::Lookup;
 use storage::value::{Record, ValueRef};
 

@@ -2,17 +2,18 @@
 //! start now. If so, the node starts it and replies.
 
 use base::resp::Error;
-use node::core::Task;
-use node::dispatch::Context;
-use node::dispatch::command::Categories;
-use node::dispatch::declare::*;
+use change_feed::FEED;
+use engine::core::{Task, recovery};
+use engine::dispatch::Context;
+use engine::dispatch::command::Categories;
+use engine::dispatch::declare::*;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 
 /// Refuses to save on a cluster node, or a replica with corrupt files, that is waiting for a full
 /// sync. Its only data is in its files, which must not be overwritten.
 fn check_data(ctx: &Context<'_>) -> Result<(), Error> {
-    let keeps_files = ctx.core.cluster.is_some() || ctx.core.recovery.awaits_sync();
+    let keeps_files = ctx.core.cluster.is_some() || recovery::awaits_sync(ctx.core);
     if keeps_files && ctx.core.lacks_data() { Err(Error::Loading) } else { Ok(()) }
 }
 
@@ -21,7 +22,7 @@ pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     // A snapshot for the change feed makes way, because a reader can start one at any time.
     let is_exporting =
-        ctx.core.snapshots.is_exporting() && !ctx.core.change_feed.reader.is_snapshotting();
+        ctx.core.snapshots.is_exporting() && !ctx.core.plugins[FEED].reader.is_snapshotting();
     if ctx.core.snapshots.is_saving() || is_exporting {
         return Err(Error::err(IN_PROGRESS));
     }
@@ -48,7 +49,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let rewrites = ctx.core.aof.is_rewriting() || ctx.core.snapshots.is_exporting();
     // A reader of the change feed can start a snapshot at any time, which must not fail a backup.
-    if rewrites && !schedules && !ctx.core.change_feed.reader.is_snapshotting() {
+    if rewrites && !schedules && !ctx.core.plugins[FEED].reader.is_snapshotting() {
         return Err(Error::err(
             "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE \
              in order to schedule a BGSAVE whenever possible.",

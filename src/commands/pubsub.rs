@@ -3,10 +3,10 @@
 
 use base::resp::{Error, command_bytes};
 use base::slots::Slot;
-use node::clients::pubsub::{Publication, SubscriptionKind};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::observe::slot_stats::SlotCost;
+use clients::observe::slot_stats::SlotCost;
+use clients::pubsub::{Publication, SubscriptionKind};
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 /// SUBSCRIBE channel [channel …]
 pub fn subscribe(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -2,10 +2,10 @@
 
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use node::clients::client::ClientFlags;
-use node::config::ReplicaOf;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use clients::client::ClientFlags;
+use config::ReplicaOf;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 
 /// `REPLICAOF <host port | NO ONE>`
 pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {

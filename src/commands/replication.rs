@@ -4,19 +4,19 @@ use base::limits::NODE_NAME_BYTES_MAX;
 use base::resp::Error;
 use base::resp::cursor::{parse_i64, parse_range};
 use base::text::split_args;
+use clients::client::{Acks, ClientFlags, Deadline};
+use clients::pause::PauseBy;
 use cluster::NodeId;
 use consensus::shard::Term;
-use node::aof::AofStatus;
-use node::clients::client::{Acks, ClientFlags, Deadline};
-use node::clients::pause::PauseBy;
-use node::core::Task;
-use node::dispatch::Context;
-use node::dispatch::blocked::{self, NO_AOF};
-use node::dispatch::command::Categories;
-use node::dispatch::declare::*;
-use node::health::BackupKind;
-use node::replication::{OWN_CAPABILITY, PsyncRequest, ReplconfOptions, ReplicaAck};
-use node::snapshot::SnapshotContents;
+use engine::core::Task;
+use engine::core::health::BackupKind;
+use engine::dispatch::Context;
+use engine::dispatch::blocked::{self, NO_AOF};
+use engine::dispatch::command::Categories;
+use engine::dispatch::declare::*;
+use persistence::aof::AofStatus;
+use persistence::replication::{OWN_CAPABILITY, PsyncRequest, ReplconfOptions, ReplicaAck};
+use persistence::snapshot::SnapshotContents;
 
 /// The longest that a backup can pause writes, even if its process is killed.
 const BACKUP_PAUSE_MS: u64 = 1000;
@@ -91,7 +91,7 @@ fn synchronize(
     // A Redis or Valkey node would put the keys of an unsharded database 0 into the slots of other
     // shards, and lose them when it is promoted. It rejects the other databases by itself.
     if !options.is_redis_rust && options.port != 0 {
-        node::dispatch::proxy::check_nodes_for(ctx.core, 0)?;
+        engine::dispatch::proxy::check_nodes_for(ctx.core, 0)?;
     }
 
     ctx.core.tasks.push(Task::Sync { client: ctx.client.id, request });
@@ -129,8 +129,9 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// REPLCONF BACKUP RESERVE | PAUSE | RESUME, used by `cli/backup/point_in_time.rs`. CLIENT PAUSE is
-/// not enough, because all clients share that pause, and none can tell whether it was interrupted.
+/// REPLCONF BACKUP RESERVE | PAUSE | RESUME, used by `tools/backup/point_in_time.rs`. CLIENT PAUSE
+/// is not enough, because all clients share that pause, and none can tell whether it was
+/// interrupted.
 ///
 /// RESERVE holds back other snapshots, PAUSE stops writes, and RESUME ends both. RESUME fails if
 /// the pause has timed out in between.

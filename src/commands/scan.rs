@@ -3,7 +3,7 @@
 
 use base::resp::{Cursor, Error};
 use base::{glob, numbers};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Keyspace;
 use storage::value::{Record, ValueType};
 

@@ -6,11 +6,11 @@
 use base::resp::Error;
 use base::slots::Slot;
 use base::text::error_text;
-use node::clients::client::DebugMode;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::dispatch::execute::show_to_monitors;
-use node::dispatch::scripts::{self, ScriptJob, debugging};
+use clients::client::DebugMode;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
+use engine::dispatch::execute::show_to_monitors;
+use engine::dispatch::scripts::{self, ScriptJob, debugging};
 use scripting::digest::{self, ScriptSha};
 use scripting::{Engine, ScriptArgs};
 

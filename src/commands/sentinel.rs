@@ -9,11 +9,11 @@
 use base::resp::{Error, Reply};
 use cluster::sentinel::{InstanceKind, SentinelView};
 use cluster::{ClusterNode, FailoverRefusal};
-use node::core::Core;
-use node::core::group::sentinel_caller;
-use node::core::info::{self, Sections};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, scripts};
+use engine::core::Core;
+use engine::core::group::sentinel_caller;
+use engine::core::info::{self, Sections};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, scripts};
 
 /// The commands that `sentinel-port` shares with the other ports. A container stands for all its
 /// subcommands. None of them may use keys or show other clients, because dispatch skips its data

@@ -3,15 +3,13 @@
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
 use base::slots::Slot;
+use clients::client::{Awaited, ClientFlags, Deadline};
 use cluster::{AdminError, SlotKeys};
-use node::clients::client::ClientFlags;
-use node::clients::client::{Awaited, Deadline};
-use node::core::ShutdownOptions;
-use node::core::Task;
-use node::core::info::{self, Sections};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, proxy, scripts};
-use node::module::flush_with_definitions;
+use engine::core::info::{self, Sections};
+use engine::core::{ShutdownOptions, Task};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, proxy, scripts};
+use engine::module::flush_with_definitions;
 use storage::keyspace::FreeMode;
 
 use super::lolwut::lolwut;
@@ -90,7 +88,7 @@ pub(super) fn block_until_transfer_accepted(
 fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: FreeMode) {
     let only = db.and_then(|db| ctx.core.keyspace.sharding().slot_of_db(db));
     let slots = only.map(|slot| [slot].into_iter().collect());
-    node::change_feed::lineage::before_flush(ctx.core, slots.as_ref());
+    change_feed::lineage::before_flush(ctx.core, slots.as_ref());
 
     ctx.core.keyspace.dirty += ctx.core.keyspace.flush(db, free) as u64;
     ctx.propagate_anyway();

@@ -4,8 +4,8 @@
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
-use node::core::value_limits::of_sets as limits;
-use node::dispatch::Context;
+use engine::core::value_limits::of_sets as limits;
+use engine::dispatch::Context;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{Key, Keyspace};
 use storage::value::set::{LiveSet, SetLimits, algebra};

@@ -20,14 +20,14 @@ use base::resp::cursor::parse_i64;
 use base::text::error_text;
 use claim::{xautoclaim, xclaim};
 use delete::{xackdel, xdelex};
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use groups::{
     xack, xgroup_create, xgroup_createconsumer, xgroup_delconsumer, xgroup_destroy, xgroup_help,
     xgroup_setid,
 };
 use idempotent::{xcfgset, xidmprecord};
 use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
 use pending::xpending;
 use read::{read_keys, xread, xreadgroup};
 use release::xnack;

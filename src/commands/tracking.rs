@@ -6,9 +6,9 @@ use std::ops::Bound::{Included, Unbounded};
 
 use base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 use base::resp::{Cursor, Error};
-use node::clients::tracking::{ClientTracking, TrackingMode};
-use node::clients::{Client, ClientId};
-use node::dispatch::Context;
+use clients::tracking::{ClientTracking, TrackingMode};
+use clients::{Client, ClientId};
+use engine::dispatch::Context;
 
 /// The options of CLIENT TRACKING. They may still contradict each other.
 #[derive(Debug, Default)]

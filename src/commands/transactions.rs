@@ -1,9 +1,9 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 use base::resp::Error;
-use node::clients::client::ClientFlags;
-use node::dispatch::declare::*;
-use node::dispatch::{Context, proxy, transaction};
+use clients::client::ClientFlags;
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, proxy, transaction};
 
 pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {

@@ -5,9 +5,9 @@
 use base::numbers;
 use base::resp::Error;
 use base::resp::cursor::{Cursor, parse_i64};
-use node::core::value_limits::of_zsets as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_zsets as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::{Key, Keyspace};
 use storage::value::set::LiveSet;
 use storage::value::zset::ZsetLimits;

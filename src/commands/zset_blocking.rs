@@ -2,8 +2,8 @@
 //! functions of `zset_pops`.
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::waiting::WaitFor;
 
 use super::blocking_lists::wait_for_any;

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use base::resp::{Args, Cursor, Error};
-use node::core::value_limits::of_zsets as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_zsets as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::data::listpack::Element;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::waiting::WaitFor;

@@ -5,8 +5,8 @@ use base::numbers;
 use base::resp::cursor::parse_range;
 use base::resp::draws::{self, Draw};
 use base::resp::{Args, Error, Protocol, Reply};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::Key;
 
 use super::zsets::{begin_members, read_zset, removed, reply_member, reply_scored, zset_mut};

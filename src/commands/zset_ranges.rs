@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Args, Error};
-use node::core::value_limits::of_zsets as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_zsets as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::events::EventClass;
 use storage::value::zset::{LexRange, ScoreRange, ZsetLimits, ranks_between};
 use storage::value::{Value, Zset};

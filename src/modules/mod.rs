@@ -1,7 +1,8 @@
 //! The list of modules. Each is a crate in this directory and a cargo feature, and this is the only
-//! file that depends on these features. [`node::module`] defines the interface that they implement.
+//! file that depends on these features. `engine::module` defines the interface that they implement.
 
-use node::module::{Module, OmittedModule};
+use config::module_registry::OmittedModule;
+use engine::module::Module;
 
 static INCLUDED: &[&Module] = &[
     #[cfg(feature = "array")]
@@ -174,13 +175,13 @@ const TIME_SERIES: OmittedModule = OmittedModule {
 
 /// Registers the modules of this build. Calls after the first have no effect.
 pub fn register() {
-    node::module::register(INCLUDED, OMITTED);
+    engine::module::register(INCLUDED, OMITTED);
 }
 
 /// Makes the process behave like a build without any module. A test must call this before it
 /// creates its first `Config`.
 pub fn omit_all() {
-    node::module::register(
+    engine::module::register(
         &[],
         &[ARRAY, JSON, BLOOM, COUNT_MIN, CUCKOO, T_DIGEST, TOP_K, VECTOR_SET, SEARCH, TIME_SERIES],
     );

@@ -1,12 +1,12 @@
 //! What one node makes of its log and its keys: retention, times, causes, visibility and snapshots.
 
+use change_feed::wire::{
+    FeedCommand, FeedCursor, FeedPosition, FeedRecord, Section, SlotCursor, SlotProgress,
+};
 use common::cluster::start_cluster;
 use common::replica::Replica;
 use common::values::{converse, fill_blessed_and_expiring, fill_module_types};
 use common::{Client, Node, config_in, encode_line, field, number, wait_until};
-use node::change_feed::wire::{
-    FeedCommand, FeedCursor, FeedPosition, FeedRecord, Section, SlotCursor, SlotProgress,
-};
 use tempfile::TempDir;
 
 const MB: u64 = 1024 * 1024;

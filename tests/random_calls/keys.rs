@@ -1,5 +1,5 @@
 //! Every key that a handler uses must be among the keys that were found for the request. The node
-//! checks this itself (`src/node/dispatch/audit.rs`). These tests call all commands on a node
+//! checks this itself (`src/engine/dispatch/audit.rs`). These tests call all commands on a node
 //! without sockets, which performs no tasks. So SHUTDOWN, REPLICAOF and similar commands do no
 //! harm.
 

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{env, fs};
 
-use node::config::version::REDIS_VERSION;
-use node::config::{Config, Directive, Flags as DirectiveFlags, all_directives};
+use config::version::REDIS_VERSION;
+use config::{Config, Directive, Flags as DirectiveFlags, all_directives};
 use redis_rust::testing::{
     Argument, ArgumentType, Command, arguments_of, families, register_modules,
 };
@@ -357,7 +357,7 @@ impl Origins {
     }
 
     fn describe(&self, command: &Command) -> String {
-        let is_native = node::module::all()
+        let is_native = engine::module::all()
             .iter()
             .any(|module| module.is_native() && module.groups.contains(&command.group.name()));
         let is_after_recordings = matches!(command.since, "8.10.0" | "8.12.0");
@@ -365,7 +365,8 @@ impl Origins {
             return format!("Redis {}", command.since);
         }
         // The recorded servers had no modules loaded.
-        if node::module::all().iter().any(|module| module.groups.contains(&command.group.name())) {
+        if engine::module::all().iter().any(|module| module.groups.contains(&command.group.name()))
+        {
             return "Redis 8 module".to_owned();
         }
 

@@ -1,5 +1,5 @@
 //! Local health issues that follow from outcomes, such as refused requests, and from resources that
-//! are running out. The `node` crate detects them (`node::health`), also on a standalone server.
+//! are running out. The engine detects them (`core/health/`), also on a standalone server.
 //!
 //! They are only reported. No election or plan depends on them, because clients can cause some of
 //! them, and because all nodes often have the same one.

@@ -9,8 +9,9 @@
 //! 2. Once it owns slots, it asks a last time, because a client may have loaded another library
 //!    since. From then on, clients send new libraries to it directly.
 //!
-//! This file decides when and whom to ask, and `node/migration/libraries.rs` loads the answer. An
-//! atomic migration needs no first step, because it sends the libraries along with the keys.
+//! This file decides when and whom to ask, and `persistence/migration/libraries.rs` loads the
+//! answer. An atomic migration needs no first step, because it sends the libraries along with the
+//! keys.
 
 use crate::protocol::wire::message::BusMessage;
 use crate::protocol::{

@@ -1,7 +1,7 @@
 //! The steps of an atomic migration that change the slot map.
 //!
-//! `node::migration` transfers the keys of an atomic migration to the target, and calls these
-//! steps:
+//! `persistence::migration` transfers the keys of an atomic migration to the target, and calls
+//! these steps:
 //!
 //! 1. The target [opens the import](SlotWriter::open_import), which hides the slots.
 //! 2. The source pauses writes and [offers the slots](SlotWriter::offer_slots).

@@ -5,13 +5,13 @@
 use std::sync::LazyLock;
 
 use base::resp::{Error, OwnedArgs, cursor};
-use node::clients::client::ClientFlags;
-use node::clients::{Client, ClientId};
-use node::config::Config;
-use node::core::{Core, Now, Task};
-use node::dispatch::blocked::{WaitEnd, serve_ready_keys, time_out, unblock};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, Table, execute};
+use clients::client::ClientFlags;
+use clients::{Client, ClientId};
+use config::Config;
+use engine::core::{Core, Now, Task};
+use engine::dispatch::blocked::{WaitEnd, serve_ready_keys, time_out, unblock};
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, Table, execute};
 use storage::keyspace::waiting::WaitFor;
 use storage::value::ValueRef;
 
@@ -50,7 +50,11 @@ impl Node {
             LazyLock::new(|| Table::new(&[&families()[..], &[WAITLEN]].concat()));
         let table = &*TABLE;
         let now = Now::at(START_MS * 1000);
-        Node { core: Core::new(Config::default(), table.full_names(), now), table, now }
+        Node {
+            core: Core::new(Config::default(), table.full_names(), crate::PLUGINS, now),
+            table,
+            now,
+        }
     }
 
     fn connect(&mut self) -> ClientId {

@@ -1,13 +1,13 @@
-//! CHANGES: reads the change feed, and applies it on a standby ([`node::change_feed`]).
+//! CHANGES: reads the change feed, and applies it on a standby (`change_feed`).
 
 mod read;
 mod standby;
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, OwnedArgs};
-use node::dispatch::declare::*;
-use node::dispatch::{Context, permissions};
-use node::health::BackupKind;
+use engine::core::health::BackupKind;
+use engine::dispatch::declare::*;
+use engine::dispatch::{Context, permissions};
 
 /// The version that COMMAND DOCS reports for these commands, which Redis does not have.
 const SINCE: &str = "7.2.0";

@@ -2,13 +2,13 @@
 
 use base::limits::SLOTS;
 use base::resp::{Cursor, Error};
+use change_feed::command::{self, OutputOptions, ReadRequest};
+use change_feed::wire::{FeedCursor, FeedItem, FeedItemKind};
+use config::{Directive, Flags};
 use consensus::slot_map::{SlotSpan, Slots};
-use node::change_feed::command::{self, OutputOptions, ReadRequest};
-use node::change_feed::wire::{FeedCursor, FeedItem, FeedItemKind};
-use node::config::{self, Directive, Flags};
-use node::dispatch::Context;
-use node::dispatch::declare::*;
-use node::migration::libraries;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
+use persistence::migration::libraries;
 
 use super::{SINCE, may_run};
 

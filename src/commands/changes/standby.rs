@@ -1,14 +1,14 @@
-//! The subcommands of CHANGES for a standby ([`node::change_feed::standby`]).
+//! The subcommands of CHANGES for a standby (`change_feed::standby`).
 
 use base::format;
 use base::resp::{Error, Reply};
-use node::acl::Access;
-use node::change_feed::standby;
-use node::change_feed::wire::{FeedPosition, Section, SlotCursor, SlotRole};
-use node::clients::client::ClientFlags;
-use node::dispatch::Context;
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use change_feed::standby;
+use change_feed::wire::{FeedPosition, Section, SlotCursor, SlotRole};
+use clients::client::ClientFlags;
+use config::acl::Access;
+use engine::dispatch::Context;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 /// Parses an optional word at `index`, which must be the last argument.
 fn has_option(ctx: &Context<'_>, index: usize, word: &str) -> Result<bool, Error> {
@@ -80,8 +80,7 @@ fn state(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     // A follower asks for its cursor before it sends a section. CHANGES APPLY itself would be too
     // late to lift the limits on the size of a request.
-    let is_follower =
-        is_packed && ctx.core.change_feed.is_standby() && super::may_run(ctx, APPLY.full_name);
+    let is_follower = is_packed && ctx.core.is_standby() && super::may_run(ctx, APPLY.full_name);
     ctx.client.flags.set(ClientFlags::FOLLOWER, is_follower);
 
     let reply = &mut ctx.client.reply;

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use base::numbers::parse_i64;
 use base::resp::{Cursor, Error};
-use node::acl::UserId;
-use node::clients::client::{Client, ClientFlags, ClientId};
-use node::config::OutputClass;
-use node::core::Core;
-use node::dispatch::Context;
+use clients::client::{Client, ClientFlags, ClientId};
+use config::OutputClass;
+use config::acl::UserId;
+use engine::core::Core;
+use engine::dispatch::Context;
 
 use super::{check_cluster_wide, parse_switch};
 

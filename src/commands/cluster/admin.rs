@@ -4,11 +4,11 @@
 use base::resp::cursor::parse_i64;
 use base::resp::{Args, Error};
 use base::slots::Slot;
+use clients::client::{Awaited, Deadline};
 use cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotChange};
-use node::clients::client::{Awaited, Deadline};
-use node::core::Task;
-use node::core::cluster_settings::BUS_PORT_OFFSET;
-use node::dispatch::Context;
+use engine::core::Task;
+use engine::core::cluster_settings::BUS_PORT_OFFSET;
+use engine::dispatch::Context;
 
 use super::{FIRST, apply, change, refused, wrong_shape};
 
@@ -118,7 +118,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     if matches!(wanted, SlotChange::Migrating(_) | SlotChange::Importing(_))
-        && ctx.core.change_feed.is_standby()
+        && ctx.core.is_standby()
     {
         return Err(Error::err("A standby moves slots only with CLUSTER MIGRATESLOTS"));
     }

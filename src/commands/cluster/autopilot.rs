@@ -6,11 +6,11 @@
 
 use base::resp::{Error, Reply};
 use base::text::error_text;
+use clients::client::{Awaited, Deadline};
 use cluster::autopilot::{self, Autopilot, TopKeys, VIEW_PATIENCE_MS, ViewSnapshot};
 use cluster::planner::{self, LostShards, PlanAction, Step};
 use cluster::{Cluster, Env};
-use node::clients::client::{Awaited, Deadline};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::{FIRST, cluster};
 

@@ -6,7 +6,7 @@ use base::resp::{Error, Reply};
 use cluster::{
     BusLink, ClientTransport, Cluster, ClusterNode, EndpointType, NodeFlags, NodeIndex, ShardId,
 };
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::{client_transport, cluster_and_reply};
 

@@ -1,8 +1,8 @@
 //! CLUSTER INFO and CLUSTER COUNT-FAILURE-REPORTS.
 
 use base::resp::Error;
-use node::core::info::cluster_fields;
-use node::dispatch::Context;
+use engine::core::info::cluster_fields;
+use engine::dispatch::Context;
 
 use super::{FIRST, cluster, cluster_mut, refused};
 

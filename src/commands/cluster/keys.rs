@@ -5,7 +5,7 @@ use base::resp::Error;
 use base::resp::cursor::parse_i64;
 use base::slots::Slot;
 use cluster::KeyState;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::FreeMode;
 
 use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
@@ -102,7 +102,7 @@ pub fn trimslots(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// lacks FLUSHSLOT and Valkey lacks TRIMSLOTS.
 fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, free: FreeMode) {
     let slots: cluster::SlotSet = slots.into_iter().collect();
-    node::change_feed::lineage::before_flush(ctx.core, Some(&slots));
+    change_feed::lineage::before_flush(ctx.core, Some(&slots));
 
     let keyspace = &mut ctx.core.keyspace;
     for slot in slots.iter() {

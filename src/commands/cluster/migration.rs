@@ -3,18 +3,18 @@
 //! texts of the server that defines it. CLUSTER SYNCSLOTS is the protocol between the two nodes.
 //!
 //! A migration is an *export* on its source node and an *import* on its target. This file only
-//! checks requests and formats replies; the jobs themselves run in `node::migration`.
+//! checks requests and formats replies; the jobs themselves run in `persistence::migration`.
 
 use base::io::clock::Now;
 use base::resp::cursor::parse_i64;
 use base::resp::{Cursor, Error, Reply};
 use base::slots::Slot;
 use base::text::error_text;
+use clients::client::{Blocked, ClientFlags};
 use cluster::{Cluster, MigrationId, NodeId, NodeIndex, SlotImport, SlotSet, slots_of_ranges};
-use node::clients::client::{Blocked, ClientFlags};
-use node::core::Core;
-use node::dispatch::Context;
-use node::migration::slots::{
+use engine::core::Core;
+use engine::dispatch::Context;
+use persistence::migration::slots::{
     MigrationJob, MigrationOperation, MigrationOutcome, MigrationSummary, check_start,
 };
 

@@ -17,8 +17,8 @@ use base::resp::Error;
 use base::slots::Slot;
 use base::text::error_text;
 use cluster::Cluster;
-use node::config::Config;
-use node::dispatch::Context;
+use config::Config;
+use engine::dispatch::Context;
 use storage::value::ValueType;
 
 use super::{cluster, parse_slot, refused};

@@ -7,9 +7,9 @@ use base::numbers::parse_i64;
 use base::resp::{Cursor, Error};
 use base::slots::Slot;
 use cluster::{SlotKeys, all_slots};
-use node::config::SlotMetrics;
-use node::core::Core;
-use node::dispatch::Context;
+use config::SlotMetrics;
+use engine::core::Core;
+use engine::dispatch::Context;
 
 use super::{FIRST, admin, cluster, refused, wrong_shape};
 

@@ -4,8 +4,8 @@
 use base::numbers::write_shortest;
 use base::resp::{Error, Reply};
 use base::text;
-use node::core::Core;
-use node::dispatch::Context;
+use engine::core::Core;
+use engine::dispatch::Context;
 use sha1::{Digest as _, Sha1};
 use storage::value::list::Direction;
 use storage::value::stream::Id;
@@ -165,8 +165,8 @@ pub(super) fn digest_value(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use node::config::Config;
-    use node::core::Now;
+    use config::Config;
+    use engine::core::Now;
     use storage::keyspace::Expiry;
     use storage::value::NewValue;
 
@@ -184,7 +184,7 @@ mod tests {
     /// The expected digests come from Redis 7.2 with the same data.
     #[test]
     fn digests_equal_the_digests_of_redis() {
-        let mut core = Core::new(Config::default(), Vec::new(), Now::at(1));
+        let mut core = Core::new(Config::default(), Vec::new(), crate::PLUGINS, Now::at(1));
         assert_eq!(hex(of_all(&core)), "0".repeat(40));
         set(&mut core, 0, b"foo", b"bar", Expiry::None);
         set(&mut core, 0, b"n", b"123", Expiry::None);

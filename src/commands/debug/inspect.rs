@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use base::alloc;
 use base::resp::cursor::parse_i64;
-use node::clients::Client;
+use clients::Client;
 use storage::data::hashtable::TableStats;
 use storage::keyspace::Lookup;
 use storage::rdb::{WriteOptions, value};

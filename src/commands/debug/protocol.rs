@@ -1,7 +1,7 @@
 //! DEBUG subcommands that test how clients handle replies.
 
 use base::resp::{Error, Protocol, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 const WRONG_TYPE: &str = "Wrong protocol type name. Please use one of the following: \
     string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";

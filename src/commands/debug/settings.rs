@@ -8,7 +8,7 @@ use base::numbers::parse_memory;
 use base::resp::cursor::parse_i64;
 use base::text::until_nul;
 use cluster::{LinkDirection, NodeId};
-use node::core::debug::REPLY_PEAK_RESET_MS;
+use engine::core::debug::REPLY_PEAK_RESET_MS;
 use storage::rdb::dump::PayloadChecksum;
 use storage::value::list::LARGE_BYTES;
 

@@ -5,7 +5,7 @@
 //! hash commands. The declarations are in `hash_fields.rs` and `sets/expiry.rs`.
 
 use base::resp::Error;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::FreeMode;
 use storage::keyspace::events::EventClass;
 use storage::value::ValueRef;

@@ -6,8 +6,8 @@
 use base::limits::SLOTS;
 use base::resp::Error;
 use base::slots::Slot;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::keyspace::Lookup;
 use storage::keyspace::events::EventClass;
 

@@ -1,6 +1,6 @@
 //! LATENCY DOCTOR: explains the samples of the latency monitor, and gives advice.
 
-use node::core::Core;
+use engine::core::Core;
 
 const DISABLED: &str = "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this \
     Redis instance. You may use \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order \
@@ -155,14 +155,14 @@ fn advise(core: &Core, event: &str, advice: &mut Vec<Advice>) {
 
 #[cfg(test)]
 mod tests {
-    use node::config::Config;
-    use node::core::Now;
+    use config::Config;
+    use engine::core::Now;
 
     use super::*;
 
     fn core(threshold: &str) -> Core {
         let config = Config::default().set("latency-monitor-threshold", threshold).unwrap();
-        Core::new(config, Vec::new(), Now::at(1_000_000_000_000))
+        Core::new(config, Vec::new(), crate::PLUGINS, Now::at(1_000_000_000_000))
     }
 
     #[test]

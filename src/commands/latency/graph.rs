@@ -1,7 +1,7 @@
 //! LATENCY GRAPH: draws samples as text. Each sample is a column of up to four rows. The age of the
 //! sample is below the column.
 
-use node::observe::latency::Series;
+use clients::observe::latency::Series;
 
 const COLUMNS: usize = 80;
 const ROWS: usize = 4;
@@ -83,7 +83,7 @@ fn age_label(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use node::observe::latency::{LatencyMonitor, LatencySample};
+    use clients::observe::latency::{LatencyMonitor, LatencySample};
 
     use super::*;
 

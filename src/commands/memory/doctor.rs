@@ -2,8 +2,8 @@
 //! metrics.
 
 use base::alloc;
-use node::memory::MemoryUsage;
-use node::observe::system::{Excess, System};
+use clients::memory::MemoryUsage;
+use clients::observe::system::{Excess, System};
 
 /// The report gives no advice if less memory is in use.
 const USED_BYTES_MIN: usize = 5 << 20;

@@ -7,13 +7,13 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::resp::OwnedArgs;
-use node::clients::client::ClientFlags;
-use node::clients::{Client, ClientId};
-use node::config::Config;
-use node::core::unit::Redacted;
-use node::core::{Core, Now};
-use node::dispatch::Table;
-use node::dispatch::execute::{self, RequestOutcome};
+use clients::client::ClientFlags;
+use clients::{Client, ClientId};
+use config::Config;
+use engine::core::unit::Redacted;
+use engine::core::{Core, Now};
+use engine::dispatch::Table;
+use engine::dispatch::execute::{self, RequestOutcome};
 
 use super::Options;
 
@@ -153,7 +153,7 @@ struct Source {
 impl Source {
     fn new(world: &Shared, config: Config) -> Source {
         let table = crate::table(&config).expect("the default names are valid");
-        let core = Core::new(config, table.full_names(), NOW);
+        let core = Core::new(config, table.full_names(), crate::PLUGINS, NOW);
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;
         Source { core, client, table, port: world.get().port.to_string() }

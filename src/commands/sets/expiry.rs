@@ -2,9 +2,9 @@
 //! the commands for hash fields (`expire/elements.rs`).
 
 use base::resp::Error;
-use node::core::value_limits::of_sets as limits;
-use node::dispatch::Context;
-use node::dispatch::declare::*;
+use engine::core::value_limits::of_sets as limits;
+use engine::dispatch::Context;
+use engine::dispatch::declare::*;
 use storage::value::set::SetLimits;
 use storage::value::{NewValue, Set, Value};
 

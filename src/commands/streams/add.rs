@@ -7,8 +7,8 @@
 //! for a while, and answers a repeated message with the ID of the original entry.
 
 use base::resp::{Cursor, Error};
-use node::core::value_limits::{idempotency_window, of_streams};
-use node::dispatch::Context;
+use engine::core::value_limits::{idempotency_window, of_streams};
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::keyspace::events::EventClass;
 use storage::value::stream::{

@@ -3,7 +3,7 @@
 use base::resp::cursor::{parse_i64, parse_range};
 use base::resp::{Cursor, Error, Reply};
 use base::text::error_text;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::ValueType;
 use storage::value::stream::{self, ConsumerGroup, ConsumerId, Id, PendingEntry, StreamLog};

@@ -3,7 +3,7 @@
 
 use base::resp::cursor::parse_range;
 use base::resp::{Cursor, Error};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::Stream;
 use storage::value::stream::{Acknowledged, Id, ReferencePolicy};

@@ -2,7 +2,7 @@
 
 use base::resp::{Cursor, Error};
 use base::text::error_text;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::stream::{ConsumerGroup, ConsumerId, Id};
 use storage::value::{NewValue, Stream, Value, ValueType};

@@ -5,8 +5,8 @@
 //! age and the number of these records.
 
 use base::resp::{Cursor, Error};
-use node::core::value_limits::idempotency_window;
-use node::dispatch::Context;
+use engine::core::value_limits::idempotency_window;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::Value;
 use storage::value::stream::{Id, IdempotencyWindow, MessageKey};

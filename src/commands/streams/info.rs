@@ -4,8 +4,8 @@
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
-use node::core::value_limits::idempotency_window;
-use node::dispatch::Context;
+use engine::core::value_limits::idempotency_window;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::Stream;
 use storage::value::stream::{

@@ -2,7 +2,7 @@
 
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::value::stream::{ConsumerGroup, Id, PendingEntry};
 
 use super::groups::no_key_or_group;

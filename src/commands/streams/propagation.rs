@@ -2,7 +2,7 @@
 //! each pending entry, so that they reproduce the consumer group exactly (Redis:
 //! streamPropagateXCLAIM, streamPropagateGroupID).
 
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Key;
 use storage::value::stream::{ConsumerGroup, Id, PendingEntry};
 

@@ -4,7 +4,7 @@
 use base::resp::cursor::parse_range;
 use base::resp::{Cursor, Error};
 use base::text::error_text;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::value::ValueType;
 use storage::value::stream::{COUNT_MAX, Id, PendingEntry};
 

@@ -3,8 +3,8 @@
 
 use base::glob;
 use base::resp::OwnedArgs;
-use node::acl::{RuleContext, User};
-use node::dispatch::{Registered, Table, permissions};
+use config::acl::{RuleContext, User};
+use engine::dispatch::{Registered, Table, permissions};
 use proptest::prelude::*;
 use proptest::sample::select;
 

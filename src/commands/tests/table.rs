@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use node::dispatch::command::Group;
-use node::dispatch::keyspec::{BeginSearch, Find, KeySpec};
-use node::dispatch::syntax::{self, Argument, ArgumentType};
-use node::dispatch::{Registered, Table};
+use engine::dispatch::command::Group;
+use engine::dispatch::keyspec::{BeginSearch, Find, KeySpec};
+use engine::dispatch::syntax::{self, Argument, ArgumentType};
+use engine::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
 
 use crate::families;

@@ -23,7 +23,7 @@ mod tree;
 mod write;
 
 use base::alloc::{Mover, usable_size};
-use node::module::Module;
+use engine::module::Module;
 use storage::value::extension::{Extension, ModuleField, ModuleType, NativeType};
 
 use self::tree::Tree;

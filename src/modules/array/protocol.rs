@@ -3,8 +3,8 @@
 use base::limits::SHARED_STRING_BYTES_MIN;
 use base::numbers::parse_u64;
 use base::resp::{Args, Error, Reply, cursor};
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::data::listpack::Element;
 
 use crate::tree::Span;

@@ -1,7 +1,7 @@
 //! Declares the commands for arrays. In the complexities, N is the number of elements.
 
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 use crate::scans::{self, aggregate, grep, info};
 use crate::{GROUP_NAME, read, write};

@@ -2,8 +2,8 @@
 
 use base::numbers::{parse_i64, parse_u64};
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values::{store, write};
+use engine::dispatch::Context;
+use engine::module::values::{store, write};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key};
 use storage::value::Value;

@@ -7,9 +7,9 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error, Protocol};
-use node::config::Config;
-use node::dispatch::Context;
-use node::module::values::{changed, read, store, write};
+use config::Config;
+use engine::dispatch::Context;
+use engine::module::values::{changed, read, store, write};
 use sketch::chunks::{self, HEADER_CURSOR, SCANDUMP_BYTES};
 use sketch::{bare_error, size_limit, wrong_arity};
 

@@ -1,7 +1,7 @@
 //! The `bf-*` directives, which are the defaults for new filters.
 
 use base::numbers::parse_f64;
-use node::config::{Config, Directive, TextRule, plain, row};
+use config::{Config, Directive, TextRule, plain, row};
 
 use super::commands::{EXPANSION_MAX, parse_error_rate};
 

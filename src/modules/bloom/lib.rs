@@ -23,7 +23,7 @@ mod table;
 
 use base::alloc::Mover;
 use base::resp::Error;
-use node::module::Module;
+use engine::module::Module;
 use sketch::{BYTES_MAX, PAGE_BYTES, PagedBytes, chunks};
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 

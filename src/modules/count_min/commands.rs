@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Args, Error};
-use node::dispatch::Context;
-use node::module::values::{changed, of_record, read, store, write};
+use engine::dispatch::Context;
+use engine::module::values::{changed, of_record, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{
     BYTES_MAX, Grid, bare_error, parse_positive, reply_count, reply_fields, size_limit, wrong_arity,

@@ -11,7 +11,7 @@ mod file;
 mod table;
 
 use base::alloc::Mover;
-use node::module::Module;
+use engine::module::Module;
 use sketch::{Grid, PAGE_BYTES, PagedBytes};
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 

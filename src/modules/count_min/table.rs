@@ -1,6 +1,6 @@
 //! Declares the commands for count-min sketches.
 
-use node::dispatch::declare::*;
+use engine::dispatch::declare::*;
 use sketch::CommandFamily;
 
 use super::{GROUP_NAME, commands};

@@ -5,9 +5,9 @@
 
 use base::numbers::parse_i64;
 use base::resp::{Error, Protocol};
-use node::config::Config;
-use node::dispatch::Context;
-use node::module::values::{changed, read, store, write};
+use config::Config;
+use engine::dispatch::Context;
+use engine::module::values::{changed, read, store, write};
 use sketch::chunks::{self, HEADER_CURSOR, SCANDUMP_BYTES};
 use sketch::{
     ITEM_UNITS, bare_error, parse_positive, parse_unsigned, reply_fields, size_limit, wrong_arity,

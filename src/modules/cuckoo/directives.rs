@@ -1,6 +1,6 @@
 //! The `cf-*` directives.
 
-use node::config::{Directive, plain, row};
+use config::{Directive, plain, row};
 
 use super::{BUCKET_SIZE_MAX, EXPANSION_MAX, ITERATIONS_MAX, LAYERS_MAX};
 

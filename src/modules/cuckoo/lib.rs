@@ -21,7 +21,7 @@ mod layer;
 mod table;
 
 use base::alloc::Mover;
-use node::module::Module;
+use engine::module::Module;
 use sketch::{BYTES_MAX, PagedBytes, chunks};
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::sync::Once;
 
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::AUTO_CREATE;
 use crate::document::{JsonPath, PathCreator};

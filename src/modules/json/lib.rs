@@ -24,9 +24,9 @@ mod update;
 use base::alloc::Mover;
 use base::budget::Budget;
 use base::resp::{Error, Reply};
-use node::config::{Directive, TextRule, row};
-use node::dispatch::Context;
-use node::module::Module;
+use config::{Directive, TextRule, row};
+use engine::dispatch::Context;
+use engine::module::Module;
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 
 use crate::document::{Document, JsonPath, JsonRef, JsonView, Number};

@@ -6,8 +6,8 @@ use std::ops::Range;
 use base::budget::{Budget, OverBudget};
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
-use node::dispatch::Context;
-use node::module::values::read;
+use engine::dispatch::Context;
+use engine::module::values::read;
 use storage::value::Extension;
 
 use super::{

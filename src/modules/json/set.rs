@@ -6,8 +6,8 @@ use std::mem::take;
 
 use base::budget::Budget;
 use base::resp::{Cursor, Error};
-use node::dispatch::Context;
-use node::module::values::{changed_at, of_record, store, write};
+use engine::dispatch::Context;
+use engine::module::values::{changed_at, of_record, store, write};
 use storage::keyspace::{FreeMode, Key};
 
 use super::auto_create::{creator_for, logged_path, propagate_creation};

@@ -1,10 +1,10 @@
 //! Declares the commands for JSON.
 
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
-use super::update::calculate;
-use super::{GROUP_NAME, read, set, update};
+use super::update::{self, calculate};
+use super::{GROUP_NAME, read, set};
 use crate::document::Number;
 
 const GROUP: Group = Group::Extension(GROUP_NAME);

@@ -6,8 +6,8 @@
 use base::budget::Budget;
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
-use node::dispatch::Context;
-use node::module::values::write;
+use engine::dispatch::Context;
+use engine::module::values::write;
 
 use super::auto_create::{creator_for, propagate_creation};
 use super::set::{Editor, room_for};

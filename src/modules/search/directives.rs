@@ -1,6 +1,6 @@
 //! The `search-*` directives.
 
-use node::config::{Directive, TextRule, memory, plain, row};
+use config::{Directive, TextRule, memory, plain, row};
 
 const INT_MAX: i128 = i32::MAX as i128;
 

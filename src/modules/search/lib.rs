@@ -61,8 +61,8 @@ mod value;
 pub mod vectors;
 pub mod work;
 
+use engine::module::{IndexHooks, Module};
 pub use indexes::Indexes;
-use node::module::{IndexHooks, Module};
 use queries::{ParkedCommand, Queries, QueryJob};
 pub use schema::text::TOKENIZER_VERSION;
 pub use state::SearchAccess;

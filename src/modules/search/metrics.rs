@@ -3,8 +3,8 @@
 
 use std::cmp::Reverse;
 
-use node::observe::fields::Fields;
-use node::observe::prometheus::{MetricKind, MetricsText};
+use clients::observe::fields::Fields;
+use clients::observe::prometheus::{MetricKind, MetricsText};
 use storage::keyspace::Keyspace;
 
 use crate::index::Index;

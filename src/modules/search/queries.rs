@@ -1,6 +1,6 @@
 //! Holds the queries that outlive a single call of their command handler: paused queries, which
 //! wait for their next time slice or for the shards, and cursors. A *shard cursor* is a job that a
-//! shard keeps between two rounds of a coordinator; see [`node::module::scatter_gather`].
+//! shard keeps between two rounds of a coordinator; see `engine::module::scatter_gather`.
 //!
 //! To *park* a command is to store its state under its client's ID until it is executed again; see
 //! `scheduling.rs`.

@@ -11,7 +11,7 @@
 
 use base::numbers::parse_u64;
 use base::resp::{Error, OwnedArgs, write_command};
-use node::module::SavedDefinition;
+use engine::module::SavedDefinition;
 use storage::rdb::writer::FileExtras;
 
 use super::Indexes;

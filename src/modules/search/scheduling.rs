@@ -19,13 +19,14 @@ use base::budget::OverBudget;
 use base::io::budget::TimeSlice;
 use base::io::clock;
 use base::resp::Error;
-use node::clients::client::{Awaited, Deadline};
-use node::clients::{Client, ClientId};
-use node::core::Core;
-use node::dispatch::command::{Flags, Group};
-use node::dispatch::execute::Request;
-use node::dispatch::{Context, Table, blocked};
-use node::module::DerivedIndex;
+use clients::client::{Awaited, Deadline};
+use clients::{Client, ClientId};
+use engine::core::Core;
+use engine::core::indexes::DerivedIndex;
+use engine::dispatch::command::{Flags, Group};
+use engine::dispatch::execute::Request;
+use engine::dispatch::{Context, Table, blocked};
+use engine::module::scatter_gather::waiting_reply_bytes;
 
 use crate::index::{Index, IndexSerial};
 use crate::profile::Activity;
@@ -79,7 +80,7 @@ fn is_memory_exhausted(core: &Core) -> bool {
 
 /// Returns the memory held by paused queries, cursors and the buffered replies of shards.
 pub fn kept_query_bytes(core: &Core) -> usize {
-    core.search().queries.heap_bytes() + core.gathered.heap_bytes()
+    core.search().queries.heap_bytes() + waiting_reply_bytes(core)
 }
 
 /// Returns the limit on [`kept_query_bytes`].

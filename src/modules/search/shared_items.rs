@@ -7,8 +7,8 @@
 //! The items are named values that all nodes of a cluster share. Each catalog entry is one item.
 
 use cluster::shared::{ItemKind, ItemText, ItemValue};
-use node::core::Core;
-use node::dispatch::sharing::ItemValues;
+use engine::core::Core;
+use engine::dispatch::sharing::ItemValues;
 
 use crate::catalog::{CatalogEdit, CatalogName};
 use crate::state::{SearchAccess, SearchState};

@@ -3,12 +3,12 @@
 use std::any::Any;
 
 use base::resp::Error;
+use clients::ClientId;
+use clients::observe::fields::Fields;
+use clients::observe::prometheus::MetricsText;
 use cluster::CursorNotice;
-use node::clients::ClientId;
-use node::core::Core;
-use node::module::{Definition, DerivedIndex};
-use node::observe::fields::Fields;
-use node::observe::prometheus::MetricsText;
+use engine::core::Core;
+use engine::core::indexes::{Definition, DerivedIndex};
 use storage::keyspace::Keyspace;
 use storage::keyspace::journal::KeyChanges;
 use storage::rdb::writer::FileExtras;

@@ -2,8 +2,8 @@
 //! and a shard send each other.
 
 use base::resp::{Args, Cursor, Encoded, Error, Protocol, Reply};
-use node::core::Core;
-use node::module::scatter_gather::unreadable_message;
+use engine::core::Core;
+use engine::module::scatter_gather::unreadable_message;
 
 use crate::index::Index;
 use crate::tasks::rounds::{Round, Shard, ShardRequest, lost_cursor};

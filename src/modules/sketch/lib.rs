@@ -19,9 +19,9 @@ mod pages;
 
 use base::numbers::parse_i64;
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use engine::dispatch::Context;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 pub use self::grid::Grid;
 pub use self::pages::{PAGE_BYTES, PagedBytes};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values::{changed, of_record, read, store, write};
+use engine::dispatch::Context;
+use engine::module::values::{changed, of_record, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{reply_fields, wrong_arity};
 use storage::value::Extension;

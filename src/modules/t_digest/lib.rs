@@ -23,7 +23,7 @@ mod file;
 mod table;
 
 use base::alloc::Mover;
-use node::module::Module;
+use engine::module::Module;
 use storage::data::shareable::Shareable;
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 

@@ -1,6 +1,6 @@
 //! Declares the commands for t-digests.
 
-use node::dispatch::declare::*;
+use engine::dispatch::declare::*;
 use sketch::CommandFamily;
 
 use super::commands::RankOrder::{Ascending, Descending};

@@ -1,8 +1,8 @@
 //! TS.CREATE and TS.ALTER.
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::keyspace::Key;
 
 use crate::directives;

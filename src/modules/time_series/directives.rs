@@ -1,7 +1,7 @@
 //! The `ts-*` directives, which are the defaults for new series.
 
 use base::numbers::{parse_f64, parse_i64};
-use node::config::{Config, Directive, TextRule, plain, row};
+use config::{Config, Directive, TextRule, plain, row};
 
 use crate::rules::policy;
 use crate::samples::ChunkFormat;

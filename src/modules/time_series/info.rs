@@ -1,8 +1,8 @@
 //! TS.INFO.
 
 use base::resp::{Error, Protocol, Reply};
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::value::Extension;
 
 use crate::errors::{missing_key, wrong_type};

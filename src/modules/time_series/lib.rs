@@ -30,7 +30,7 @@ mod settings;
 mod table;
 mod write;
 
-use node::module::Module;
+use engine::module::Module;
 use storage::value::extension::ModuleType;
 
 /// The module's descriptor, which registers its commands, data type and directives.

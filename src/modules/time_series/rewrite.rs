@@ -7,8 +7,8 @@
 //! whose first byte gives its kind.
 
 use base::resp::{Args, Error};
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::value::extension::{Extension, ModuleField, ModuleFields};
 
 use crate::errors::tsdb;

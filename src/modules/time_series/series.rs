@@ -2,8 +2,8 @@
 
 use base::alloc::{Mover, usable_size};
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::keyspace::Key;
 use storage::value::extension::{Extension, ModuleField, ModuleType, NewKeyIndex};
 

@@ -2,7 +2,7 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Args, Error};
-use node::config::Config;
+use config::Config;
 
 use crate::directives;
 use crate::errors::tsdb;

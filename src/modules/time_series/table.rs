@@ -1,8 +1,8 @@
 //! Declares the commands for time series. `query/table.rs` has the declarations of the queries.
 
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
-use node::module::linked_keys;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
+use engine::dispatch::linked_keys;
 
 use crate::{GROUP_NAME, create, info, query, rewrite, rules, write};
 

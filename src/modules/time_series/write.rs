@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use base::budget::Budget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::keyspace::Key;
 
 use crate::create;

@@ -2,8 +2,8 @@
 
 use base::numbers::parse_f64;
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values::{changed, read, store, write};
+use engine::dispatch::Context;
+use engine::module::values::{changed, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{
     Grid, bare_error, parse_positive, parse_unsigned, reply_fields, size_limit, wrong_arity,

@@ -17,7 +17,7 @@ mod table;
 use base::alloc::Mover;
 use base::budget::{Budget, OverBudget};
 use base::hash::murmur2;
-use node::module::Module;
+use engine::module::Module;
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 
 use self::heap::{ItemName, TopHeap};

@@ -35,7 +35,7 @@ use std::ops::RangeInclusive;
 use base::alloc::Mover;
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use node::module::Module;
+use engine::module::Module;
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 
 use self::set::VectorSet;

@@ -7,9 +7,9 @@ use base::numbers::{parse_f64, parse_i64};
 use base::resp::cursor::Keyword;
 use base::resp::draws::{self, Draw};
 use base::resp::{Cursor, Error, Protocol, Reply};
+use engine::dispatch::Context;
+use engine::module::values::read;
 use hnsw::{NodeId, VectorSpace};
-use node::dispatch::Context;
-use node::module::values::read;
 
 use super::filter::FilterExpression;
 use super::set::{SetSettings, VectorSet};

@@ -1,7 +1,7 @@
 //! Declares the commands for vector sets.
 
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 use super::{GROUP_NAME, read, write};
 

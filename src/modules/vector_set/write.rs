@@ -3,15 +3,16 @@
 use base::budget::Budget;
 use base::resp::cursor::Keyword;
 use base::resp::{Cursor, Error};
-use node::dispatch::Context;
-use node::module::values::{store, write};
+use engine::dispatch::Context;
+use engine::module::values::{store, write};
 use storage::keyspace::{FreeMode, Key};
 
-use super::links;
 use super::set::{EF_CONSTRUCTION, M_RANGE, SetSettings, VectorSet};
 use super::vector::{Projection, Quantization, Vector, VectorFormat};
-use super::{EF_RANGE, VECTOR, invalid, parse_count, parse_dimensions, parse_numbers};
-use super::{wrong_dimensions, wrong_inputs};
+use super::{
+    EF_RANGE, VECTOR, invalid, links, parse_count, parse_dimensions, parse_numbers,
+    wrong_dimensions, wrong_inputs,
+};
 
 /// Creating a projection and applying it once costs one unit for this many numbers of its matrix.
 const MATRIX_NUMBERS_PER_UNIT: usize = 2;

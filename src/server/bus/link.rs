@@ -17,8 +17,8 @@ use base::io::net::{
 use base::io::tls::LinkSecurity;
 use base::limits::BUS_WRITE_BYTES_PER_TURN;
 use bytes::Bytes;
+use clients::preauth::Rank;
 use cluster::wire::frame_len;
-use node::clients::preauth::Rank;
 use rustix::io::Errno;
 
 /// One TCP connection between this node and a peer, in either direction.

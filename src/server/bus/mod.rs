@@ -42,15 +42,16 @@ use base::limits::{
 };
 use base::text::strerror;
 use bytes::Bytes;
+use change_feed::lineage;
+use clients::pause::{PauseBy, PauseMode};
+use clients::preauth::PreAuth;
+use clients::pubsub::Publication;
 use cluster::autopilot::{self, Autopilot};
 use cluster::wire::{DecodeError, MessageKind, frame_len};
 use cluster::{Cluster, ClusterAction, LinkId, MigrationId, SaveUrgency};
-use node::clients::pause::{PauseBy, PauseMode};
-use node::clients::preauth::PreAuth;
-use node::clients::pubsub::Publication;
-use node::config::{ClusterSaveBehavior, ReplicaOf};
-use node::core::{Core, Lifecycle, Task, report};
-use node::replication::NewRole;
+use config::{ClusterSaveBehavior, ReplicaOf};
+use engine::core::{Core, Lifecycle, Task, report};
+use persistence::replication::NewRole;
 pub use start::SavedState;
 
 use self::link::BusLink;
@@ -245,7 +246,7 @@ impl Bus {
         let has_functions =
             core.scripts.libraries().is_some_and(|libraries| libraries.counts().0 > 0);
         core.with_autopilot(|autopilot, cluster, env| autopilot.cron(has_functions, cluster, env));
-        core.stats.step_measurements(&core.keyspace, &core.indexes);
+        core.stats.step_measurements(&core.keyspace, &|db, key| core.indexes.bytes_of_key(db, key));
         self.perform_actions(core);
     }
 
@@ -590,7 +591,7 @@ impl Bus {
             }
             ClusterAction::SendLibraries(to) => core.send_libraries(to),
             ClusterAction::CopyLibraries(texts) => core.copy_libraries(&texts),
-            ClusterAction::KeyByKeyMove(notice) => core.on_move_notice(notice),
+            ClusterAction::KeyByKeyMove(notice) => lineage::on_notice(core, notice),
             ClusterAction::ShardCursors(notice) => core.on_cursor_notice(&notice),
             ClusterAction::SetFilesAside => core.set_files_aside(),
             ClusterAction::DropData => core.drop_data(),

@@ -13,7 +13,7 @@ use base::io::disk::{
 };
 use base::limits::NODES_CONF_BYTES_MAX;
 use base::text::strerror;
-use node::config::Config;
+use config::Config;
 
 use super::second_copy;
 

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use base::io::clock;
 use base::io::net::{Connecting, Destination, PollSource};
 use cluster::NodeId;
-use node::core::Core;
+use engine::core::Core;
 
 /// A port that has not accepted the connection within this time counts as closed.
 const CONNECT_MS: u64 = 1000;

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use base::io::disk::{OpenMode, disk};
 use base::io::reclaimer::Reclaimer;
-use node::config::Config;
-use node::set_aside::{self, SetAsideReason};
+use config::Config;
+use persistence::set_aside::{self, SetAsideReason};
 
 fn path_of(original: &Path) -> PathBuf {
     original.with_added_extension("copy")

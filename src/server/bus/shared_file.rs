@@ -10,7 +10,7 @@ use base::io::disk::{Replacement, disk};
 use base::text::strerror;
 use cluster::shared::{self, Items};
 use cluster::{Cluster, NodeId};
-use node::config::Config;
+use config::Config;
 
 use super::nodes_file::is_file_of;
 use super::second_copy;

@@ -10,10 +10,9 @@ use base::text::strerror;
 use cluster::Cluster;
 use cluster::autopilot::Autopilot;
 use cluster::shared::{Items, SharedItems};
-use node::config::Config;
-use node::core::Core;
-use node::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
-use node::durability::DurabilityMarker;
+use config::Config;
+use engine::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
+use engine::core::{Core, recovery};
 
 use super::nodes_file::NodesFile;
 use super::{Bus, shared_file};
@@ -70,9 +69,9 @@ impl SavedState {
         let autopilot = autopilot.map_err(|error| corrupted(&self.file, error))?;
 
         if self.was_corrupt {
-            core.recovery.note_repair(core.now.ms());
+            recovery::note_repair(core);
         }
-        core.durability_marker = DurabilityMarker::open(&core.config)?;
+        core.open_durability_marker()?;
         core.join_cluster(cluster, autopilot, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file)?))
     }

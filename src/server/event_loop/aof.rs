@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use base::io::net::Waker;
 use base::resp::Error;
-use node::aof::{Aof, AofEnv};
-use node::clients::ClientId;
-use node::core::Core;
+use clients::ClientId;
+use engine::core::Core;
+use persistence::aof::{Aof, AofEnv};
+use persistence::snapshot::section::Sections;
 
 use super::connections::Connections;
 use super::cron::Cron;
@@ -31,8 +32,7 @@ pub(super) fn with_aof<R>(
         log: &mut core.log,
         keyspace: &mut core.keyspace,
         scripts: &mut core.scripts,
-        indexes: &mut core.indexes,
-        change_feed: &mut core.change_feed,
+        sections: Sections([&mut core.indexes, &mut core.plugins]),
         snapshots: &mut core.snapshots,
         cluster: core.cluster.as_deref_mut(),
         reclaimer: &core.reclaimer,
@@ -80,7 +80,7 @@ pub(super) fn poll_backup(core: &mut Core, waker: &Waker) {
     });
 }
 
-/// See [`node::aof::backup::Backup::interrupt`].
+/// See `persistence::aof::backup::Backup::interrupt`.
 pub(super) fn interrupt_backup(core: &mut Core, waker: &Waker, reason: &str) {
     if core.aof.backup.needs_poll() {
         with_aof(core, waker, |aof, env| aof.backup.interrupt(reason, env));

@@ -9,12 +9,12 @@ use std::io::{self, ErrorKind};
 use base::io::budget::TimeSlice;
 use base::io::net::{Address, Established, Token};
 use base::limits::TLS_HANDSHAKE_SLICE_US;
+use clients::client::{Blocked, ClientFlags};
+use clients::preauth::PreAuth;
+use clients::{Client, ClientId};
 use cluster::autopilot::ServiceIssue;
-use node::clients::client::{Blocked, ClientFlags};
-use node::clients::preauth::PreAuth;
-use node::clients::{Client, ClientId};
-use node::core::Core;
-use node::core::group::sentinel_caller;
+use engine::core::group::sentinel_caller;
+use engine::core::{Core, health};
 
 use super::EventLoop;
 use super::connection::Connection;
@@ -73,7 +73,7 @@ impl EventLoop {
                 Ok(new) => self.admit_peer(core, new),
                 Err(error) => {
                     if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) {
-                        core.health.note(ServiceIssue::RefusesConnections, core.now.ms());
+                        health::note(core, ServiceIssue::RefusesConnections);
                     }
                     log::warn!("Accepting client connection: {error}");
                 }
@@ -226,7 +226,7 @@ impl EventLoop {
         let connections = core.clients.len() + core.proxy.links() + non_clients;
         if connections >= core.config.maxclients as usize && !self.make_room(core) {
             core.stats.connections_rejected += 1;
-            core.health.note(ServiceIssue::RefusesConnections, core.now.ms());
+            health::note(core, ServiceIssue::RefusesConnections);
             let in_cluster = core.config.cluster_enabled;
             refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
             return;

@@ -9,8 +9,8 @@ use base::limits::{
 };
 use base::resp::Output;
 use base::resp::request::Parser;
-use node::clients::Client;
-use node::clients::preauth::Rank;
+use clients::Client;
+use clients::preauth::Rank;
 
 /// Removes the first `count` bytes of an input buffer.
 #[inline]
@@ -94,7 +94,7 @@ impl Connection {
     }
 
     /// Reads or writes with caller-supplied buffers, for the Lua debugger. See
-    /// [`node::dispatch::EventLoop::exchange`].
+    /// `engine::dispatch::EventLoop::exchange`.
     pub fn exchange(
         &mut self,
         output: &mut Output,

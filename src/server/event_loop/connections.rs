@@ -9,11 +9,10 @@ use base::alloc::fitted_capacity;
 use base::io::net::{Established, Registry, Token};
 use base::io::platform::{SocketBytes, socket_bytes};
 use base::limits::QUERY_SHRINK_BYTES;
-use node::clients::Client;
-use node::clients::ClientId;
-use node::clients::client::ClientFlags;
-use node::clients::limits::BufferFit;
-use node::core::Core;
+use clients::client::ClientFlags;
+use clients::limits::BufferFit;
+use clients::{Client, ClientId};
+use engine::core::Core;
 use slab::Slab;
 
 use super::connection::Connection;

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use base::alloc;
 use base::io::clock::{self, CycleClock};
 use base::limits::FREE_PAGES_KEPT_MS;
-use node::clients::Client;
-use node::clients::client::Blocked;
-use node::config::Apply;
-use node::core::Core;
-use node::dispatch::{audit_log, blocked};
-use node::health;
-use node::observe::rates::BufferPeak;
-use node::replication::Replication;
+use clients::Client;
+use clients::client::Blocked;
+use clients::observe::rates::BufferPeak;
+use config::Apply;
+use engine::core::{Core, audit_limits, health};
+use engine::dispatch::blocked;
+use engine::subsystem::Turn;
+use persistence::replication::Replication;
 
 use super::connection::Connection;
 use super::{EventLoop, aof, durability, primary_link};
@@ -111,8 +111,9 @@ impl EventLoop {
     #[cold]
     fn run_cron(&mut self, core: &mut Core) {
         let started = CycleClock::now();
-        self.always(core, Self::sockets_cron);
-        self.unless_busy(core, Self::data_cron);
+        let mut turn = Turn::new(self, core);
+        turn.always(Self::sockets_cron);
+        turn.unless_busy(Self::data_cron);
         core.stats.cron_nanos += started.elapsed_ns();
     }
 
@@ -146,7 +147,7 @@ impl EventLoop {
             core.certificates
                 .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
             self.http.cron();
-            audit_log::cron(core);
+            audit_limits::cron(core);
         }
     }
 

@@ -1,13 +1,13 @@
 //! Sends an error to clients whose replies are waiting for a commit that will never happen.
 //!
 //! A reply is held back until its writes are *committed*, meaning that the AOF and the replicas
-//! required by `min-replicas-to-ack` have them (see `node::durability`).
+//! required by `min-replicas-to-ack` have them (see `persistence::durability`).
 
 use base::resp::Error;
-use node::aof::WriteError;
-use node::clients::ClientId;
-use node::core::Core;
-use node::durability::{NOT_IN_FILE, UNCOMMITTED};
+use clients::ClientId;
+use engine::core::Core;
+use persistence::aof::WriteError;
+use persistence::durability::{NOT_IN_FILE, UNCOMMITTED};
 
 use super::tasks::answer;
 

@@ -6,8 +6,8 @@ use std::io;
 
 use base::io::net::{Established, PollSource, Registry};
 use base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKES_MAX};
-use node::clients::preauth::{PreAuth, Rank};
-use node::core::Core;
+use clients::preauth::{PreAuth, Rank};
+use engine::core::Core;
 use slab::Slab;
 
 /// The handshakes in progress. Their memory counts toward the budget of unauthenticated

@@ -18,8 +18,8 @@ use base::io::net::{
 use base::limits::{
     HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
 };
-use node::core::Core;
-use node::dispatch::Table;
+use engine::core::Core;
+use engine::dispatch::Table;
 use slab::Slab;
 
 use crate::http::{self, HttpAnswer, HttpPeer, HttpResponse};

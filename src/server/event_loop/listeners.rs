@@ -12,9 +12,9 @@ use std::path::PathBuf;
 
 use base::io::net::{Acceptor, Listener, Listeners, listen_unix, net};
 use base::text::strerror;
-use node::config::Config;
-use node::core::cluster_settings::{Ports, bus_port};
-use node::core::{Core, Listening};
+use config::Config;
+use engine::core::cluster_settings::{Ports, bus_port};
+use engine::core::{Core, Listening};
 
 use super::http::HttpServer;
 

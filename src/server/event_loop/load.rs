@@ -8,18 +8,18 @@ use arrayvec::ArrayVec;
 use base::io::budget::TimeSlice;
 use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::resp::Error;
-use node::aof::commands::AofCommands;
-use node::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
-use node::change_feed::{lineage, standby};
-use node::clients::{Client, ClientId};
-use node::core::value_limits::load_options;
-use node::core::{Core, Lifecycle, tasks};
-use node::dispatch::execute::{self, Request};
-use node::dispatch::foreign;
-use node::durability::LoadedFrom;
-use node::recovery;
-use node::replication::Replication;
-use node::snapshot::{FileSlice, LoadOptions, remove_leftovers};
+use change_feed::{lineage, standby};
+use clients::{Client, ClientId};
+use engine::core::value_limits::load_options;
+use engine::core::{Core, Lifecycle, recovery, tasks};
+use engine::dispatch::execute::{self, Request};
+use engine::dispatch::foreign;
+use persistence::aof::commands::AofCommands;
+use persistence::aof::{Aof, AofLoad, AofLoadStep, AofReload, EditPolicy, ReplayOutcome};
+use persistence::durability::LoadedFrom;
+use persistence::replication::Replication;
+use persistence::snapshot::section::DataEvent;
+use persistence::snapshot::{FileSlice, LoadOptions, remove_leftovers};
 use storage::keyspace::{Conversion, FreeMode};
 
 use super::EventLoop;
@@ -117,9 +117,9 @@ impl EventLoop {
     /// starts serving clients.
     fn on_loaded(&mut self, core: &mut Core, loaded: LoadedFrom) {
         if core.replication.has_history(&core.log) {
-            core.change_feed.logged.lineage.on_log_reset(core.log.end());
+            core.note_data_event(DataEvent::LogReset(core.log.end()));
         } else {
-            core.change_feed.logged.lineage.invalidate();
+            core.note_data_event(DataEvent::Diverged);
         }
 
         if let Some((cluster, env)) = core.cluster_and_env() {
@@ -141,7 +141,7 @@ impl EventLoop {
             load_again(core, how).map_err(|error| {
                 log::warn!("{error}");
                 core.end_load();
-                core.change_feed.logged.lineage.invalidate();
+                core.note_data_event(DataEvent::Diverged);
                 Error::err("Error trying to load the RDB dump, check server logs.")
             })
         } else {
@@ -287,7 +287,7 @@ impl EventLoop {
             }
             if let Some(position) = loaded.position.take() {
                 core.continue_history(position, loaded.selected_db);
-                core.change_feed.logged.lineage.note_quiet(loaded.quiet_from..loaded.offset);
+                core.note_data_event(DataEvent::Quiet(loaded.quiet_from..loaded.offset));
             }
             with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
             self.on_loaded(core, LoadedFrom::Aof);

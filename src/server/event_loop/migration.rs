@@ -4,10 +4,10 @@
 use base::io::net::{ReadOutcome, Registry};
 use base::resp::Args;
 use base::resp::request::{RequestBatch, RequestLimits, RequestSender};
-use node::clients::ClientId;
-use node::clients::client::{Blocked, ClientFlags};
-use node::core::Core;
-use node::dispatch::Table;
+use clients::ClientId;
+use clients::client::{Blocked, ClientFlags};
+use engine::core::Core;
+use engine::dispatch::Table;
 
 use super::connection::{Connection, consume};
 use super::connections::Connections;
@@ -64,7 +64,7 @@ pub fn read_target(
     }
 }
 
-/// See [`node::migration::slots::FirstKey`].
+/// See `persistence::migration::slots::FirstKey`.
 fn first_key(table: &Table, args: Args<'_>) -> Option<usize> {
     table.logged_keys(args).next()
 }

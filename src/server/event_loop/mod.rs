@@ -11,7 +11,8 @@
 //!
 //! A request passes through these files:
 //!
-//! - `turn`: the steps of one event-loop iteration (a *turn* in identifiers). Start reading here.
+//! - `turn`: the phases of one event-loop iteration (a *turn* in identifiers). Start reading here.
+//!   `subsystems` lists what runs in each phase.
 //! - `listeners`, `handshakes` (TLS) and `clients` bind ports, and accept and close connections.
 //!   `connections` holds the connection table, and `connection` reads from one socket.
 //! - `requests` parses requests, passes them to `dispatch`, and writes the replies, including those
@@ -31,8 +32,8 @@
 //! notifications) and `shutdown` (including signals and restarts).
 //!
 //! Two terms recur in these files. A *busy script* is a script that has run for so long that the
-//! loop runs from inside it (see `turn`). A reply is *held* until the writes that it reveals are
-//! committed to the AOF and to enough replicas (see `node::durability`).
+//! loop runs from inside it (see `Turn`). A reply is *held* until the writes that it reveals are
+//! committed to the AOF and to enough replicas (see `persistence::durability`).
 
 mod aof;
 mod clients;
@@ -54,6 +55,7 @@ mod requests;
 mod shutdown;
 mod snapshot;
 mod start;
+mod subsystems;
 mod tasks;
 mod turn;
 mod users;
@@ -68,8 +70,8 @@ use base::alloc::Account;
 use base::io::clock::CycleClock;
 use base::io::net::{Event, Listeners, Poll, Registry, Waker};
 use base::resp::request::RequestBatch;
-use node::core::{Core, Lifecycle};
-use node::dispatch::Table;
+use engine::core::{Core, Lifecycle};
+use engine::dispatch::Table;
 pub use start::{ListenAddresses, NodeThread};
 
 use self::connections::Connections;

@@ -14,12 +14,12 @@ use base::limits::{
 use base::numbers::parse_i64;
 use base::resp::request::RequestBatch;
 use base::resp::{Args, ProtocolError};
-use node::change_feed::lineage::may_change_keys;
-use node::clients::client::{Blocked, Client, ClientFlags};
-use node::core::Core;
-use node::core::value_limits::load_options;
-use node::dispatch::execute;
-use node::replication::{AckReason, PrimaryConnection, Replication};
+use clients::client::{Blocked, Client, ClientFlags};
+use engine::core::Core;
+use engine::core::value_limits::load_options;
+use engine::dispatch::execute;
+use persistence::replication::{AckReason, PrimaryConnection, Replication};
+use persistence::snapshot::section::{DataEvent, may_change_keys};
 use storage::keyspace::ExpireMode;
 
 use super::EventLoop;
@@ -345,11 +345,10 @@ fn note_quiet_end(
     batch: &RequestBatch,
     applied: usize,
 ) {
-    let lineage = &mut core.change_feed.logged.lineage;
-    if lineage.is_on() {
+    if core.data_rules().needs_complete_log {
         let last = requests.iter().rposition(|request| may_change_keys(request.args));
         let quiet_bytes = applied.saturating_sub(last.map_or(0, |last| batch.end(last))) as u64;
-        lineage.note_quiet(core.log.end() - quiet_bytes..core.log.end());
+        core.note_data_event(DataEvent::Quiet(core.log.end() - quiet_bytes..core.log.end()));
     }
 }
 

@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use base::resp::OwnedArgs;
-use node::clients::ClientId;
-use node::config::{Apply, Config, MaxMemory};
-use node::core::{Actor, Core, Unit};
-use node::memory::MemoryPressure;
+use clients::ClientId;
+use clients::memory::MemoryPressure;
+use config::{Apply, Config, MaxMemory};
+use engine::core::{Actor, Core, Unit};
 
 use super::cron::Cron;
 use crate::process::{Process, Signals};

@@ -8,12 +8,12 @@ use std::io;
 
 use base::io::net::{Listeners, Waker};
 use base::resp::Error;
+use clients::ClientId;
 use cluster::SaveUrgency;
-use node::aof::Aof;
-use node::clients::ClientId;
-use node::config::{Apply, ConfigChange, SetError};
-use node::core::Core;
-use node::replication;
+use config::{Apply, ConfigChange, SetError};
+use engine::core::Core;
+use persistence::aof::Aof;
+use persistence::replication;
 
 use super::EventLoop;
 use super::aof::{hold_reply_for_history, with_aof};

@@ -4,10 +4,10 @@ use base::io::net::{Socket, WriteOutcome};
 use base::limits::WRITE_BYTES_PER_TURN;
 use base::redact;
 use base::resp::Error;
-use node::clients::ClientId;
-use node::clients::client::ClientFlags;
-use node::core::Core;
-use node::replication::UnsentBytes;
+use clients::ClientId;
+use clients::client::ClientFlags;
+use engine::core::Core;
+use persistence::replication::UnsentBytes;
 
 use super::tasks::answer;
 

@@ -4,17 +4,19 @@
 
 use base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::Error;
+use change_feed::{FEED, lineage};
+use clients::ClientId;
+use clients::client::{Awaited, Blocked, Client, ClientFlags};
+use clients::pause::PauseBy;
 use cluster::AdminError;
-use node::aof::Aof;
-use node::change_feed::lineage;
-use node::clients::ClientId;
-use node::clients::client::{Awaited, Blocked, Client, ClientFlags};
-use node::clients::pause::PauseBy;
-use node::core::Core;
-use node::core::value_limits::load_options;
-use node::dispatch::blocked::{self, WaitEnd};
-use node::recovery;
-use node::replication::{PsyncRequest, Replication, ReplicationAction, ReplicationEnv, SendPhase};
+use engine::core::value_limits::load_options;
+use engine::core::{Core, recovery};
+use engine::dispatch::blocked::{self, WaitEnd};
+use persistence::aof::Aof;
+use persistence::replication::{
+    PsyncRequest, Replication, ReplicationAction, ReplicationEnv, SendPhase,
+};
+use persistence::snapshot::section::Sections;
 
 use super::EventLoop;
 use super::aof::{interrupt_backup, with_aof};
@@ -36,8 +38,7 @@ impl EventLoop {
             log: &mut core.log,
             keyspace: &mut core.keyspace,
             scripts: &mut core.scripts,
-            indexes: &mut core.indexes,
-            change_feed: &mut core.change_feed,
+            sections: Sections([&mut core.indexes, &mut core.plugins]),
             snapshots: &mut core.snapshots,
             cluster: core.cluster.as_deref_mut(),
             stats: &mut core.stats,
@@ -158,10 +159,10 @@ impl EventLoop {
         }
     }
 
-    /// Runs after the request that has called [`node::core::Core::follow`].
+    /// Runs after the request that has called `engine::core::Core::follow`.
     pub(super) fn on_role_change(&mut self, core: &mut Core, was_replica: bool) {
         interrupt_backup(core, &self.waker, "the replication role has changed");
-        let feed = &mut core.change_feed;
+        let feed = &mut core.plugins[FEED];
         if feed.lineage_writer.take_writes_since_role_change(core.keyspace.dirty) && was_replica {
             // The log was still mirroring the former primary, so it lacks these writes.
             feed.logged.lineage.invalidate();
@@ -182,31 +183,6 @@ impl EventLoop {
         self.process.on_role_change(&core.config, is_replica);
         self.replicate(core, |replication, env| replication.begin_role(was_replica, env));
         lineage::take_over(core);
-    }
-
-    /// Keeps the lineage of the change feed in step with the configuration and with other shards.
-    #[inline]
-    pub(super) fn poll_lineage(&mut self, core: &mut Core) {
-        if core.config.change_feed_size > 0 || core.change_feed.logged.lineage.is_on() {
-            self.poll_lineage_now(core);
-        }
-    }
-
-    #[inline(never)]
-    fn poll_lineage_now(&mut self, core: &mut Core) {
-        let is_on = core.change_feed.logged.lineage.is_on();
-        if is_on && !core.is_loading() && core.replication.take_own_changes() {
-            let reason = "This replica has local changes, which the change feed lacks";
-            self.replicate(core, |replication, env| replication.leave_history(reason, env));
-        }
-
-        if lineage::may_write(core) && lineage::is_due(core) && !core.clients.pause().freezes_log()
-        {
-            if core.config.change_feed_size > 0 {
-                self.replicate(core, Replication::open_backlog);
-            }
-            lineage::poll(core);
-        }
     }
 
     /// Steps down after a busy script was aborted because another node has become the primary. Runs

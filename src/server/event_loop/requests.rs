@@ -12,6 +12,7 @@
 //! requests over a *link* to the node that owns the keys. There, the link is a client with the
 //! `FORWARDED` flag.
 
+use ::proxy::{Proxy, ProxyEnv};
 use arrayvec::ArrayVec;
 use base::io::net::{ReadOutcome, WriteOutcome};
 use base::limits::{
@@ -23,12 +24,11 @@ use base::redact;
 use base::resp::ProtocolError;
 use base::resp::request::{RequestBatch, RequestLimits, RequestSender};
 use base::text::repr;
-use node::clients::client::{Blocked, ClientFlags};
-use node::clients::{Client, Clients, WriteList};
-use node::core::Core;
-use node::dispatch::execute::{self, Request, RequestOutcome};
-use node::dispatch::{Table, proxy};
-use node::proxy::{Proxy, ProxyEnv};
+use clients::client::{Blocked, ClientFlags};
+use clients::{Client, Clients, WriteList};
+use engine::core::Core;
+use engine::dispatch::execute::{self, Request, RequestOutcome};
+use engine::dispatch::{Table, proxy};
 use storage::value::ElementPrefetch;
 
 use super::clients::log_peer_closed;
@@ -121,7 +121,9 @@ impl EventLoop {
         if !client.accepts_requests() {
             if matches!(client.blocked, Some(Blocked::PrimaryLink)) {
                 // If this is skipped, the cron resumes the link after the busy script.
-                self.unless_busy(core, |event_loop, core| event_loop.serve_primary(core, token));
+                if core.has_consistent_data() {
+                    self.serve_primary(core, token);
+                }
                 return;
             }
             if client.is(ClientFlags::EXPORTER) {

@@ -18,14 +18,15 @@ use std::time::Duration;
 
 use base::io::clock;
 use base::resp::Error;
+use change_feed::FEED;
+use change_feed::command::READER_WAIT_MS;
+use clients::client::Blocked;
+use clients::pause::{PauseBy, PauseMode};
+use clients::{Client, ClientId};
 use cluster::Handover;
-use node::aof::{Aof, AofStatus};
-use node::change_feed::command::READER_WAIT_MS;
-use node::clients::client::Blocked;
-use node::clients::pause::{PauseBy, PauseMode};
-use node::clients::{Client, ClientId};
-use node::core::{Core, Lifecycle, ShutdownOptions};
-use node::dispatch::proxy::say_goodbye;
+use engine::core::{Core, Lifecycle, ShutdownOptions};
+use engine::dispatch::proxy::say_goodbye;
+use persistence::aof::{Aof, AofStatus};
 
 use super::aof::{interrupt_backup, with_aof};
 use super::snapshot::save;
@@ -113,7 +114,7 @@ impl EventLoop {
 
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !core.has_consistent_data();
-        let has_readers = core.change_feed.reads.readers.any_behind(offset);
+        let has_readers = core.plugins[FEED].reads.readers.any_behind(offset);
         let is_drained = core.replication.all_have(offset) && !has_readers;
         if !hands_over && (is_urgent || timeout_ms == 0 || is_drained) {
             self.finish_shutdown(core, options, offset);
@@ -375,7 +376,7 @@ fn waits_for_readers(core: &Core, options: ShutdownOptions, offset: u64, until_m
     !options.now
         && !core.is_replica()
         && core.now.ms() < started_ms + READER_WAIT_MS
-        && core.change_feed.reads.readers.any_behind(offset)
+        && core.plugins[FEED].reads.readers.any_behind(offset)
 }
 
 fn warn_of_no_handover(reason: &str) {

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::atomic::AtomicBool;
 
 use base::resp::Error;
-use node::change_feed::reader;
-use node::clients::ClientId;
-use node::core::Core;
-use node::replication::Replication;
-use node::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
+use change_feed::{FEED, reader};
+use clients::ClientId;
+use engine::core::Core;
+use persistence::replication::Replication;
+use persistence::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
 
 use super::EventLoop;
 use super::aof::with_aof;
@@ -67,9 +67,9 @@ impl EventLoop {
             SnapshotPurpose::ReplicaStream(..) => {
                 self.replicate(core, |replication, env| replication.on_stream_end(is_complete, env))
             }
-            SnapshotPurpose::Slots if core.change_feed.reader.is_snapshotting() => {
+            SnapshotPurpose::Slots if core.plugins[FEED].reader.is_snapshotting() => {
                 let hz = core.hz();
-                core.change_feed.reader.on_snapshot_end(is_complete, hz, core.now.ms());
+                core.plugins[FEED].reader.on_snapshot_end(is_complete, hz, core.now.ms());
             }
             SnapshotPurpose::Slots => {
                 core.with_migrations(|migrations, env| migrations.on_snapshot_end(is_complete, env))
@@ -114,7 +114,7 @@ impl EventLoop {
     }
 }
 
-/// Writes the RDB file, blocking the loop. See [`node::snapshot::Snapshots::save`].
+/// Writes the RDB file, blocking the loop. See `persistence::snapshot::Snapshots::save`.
 pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
     let origin = core.replication.snapshot_origin(&core.log);
     let changes = core.keyspace.dirty;
@@ -134,7 +134,7 @@ fn supersede_aof(core: &mut Core, changes: u64) -> bool {
     false
 }
 
-/// Starts a background save. See [`node::snapshot::Snapshots::start`].
+/// Starts a background save. See `persistence::snapshot::Snapshots::start`.
 fn start_save(core: &mut Core) -> io::Result<()> {
     let origin = core.replication.snapshot_origin(&core.log);
     core.with_snapshots(|snapshots, env| snapshots.start(SnapshotPurpose::Save, origin, env))

@@ -11,15 +11,16 @@ use base::hash;
 use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::{clock, worker};
-use node::config::Config;
-use node::core::{Core, Now};
-use node::dispatch::sharing::apply;
+use config::Config;
+use engine::core::{Core, Now};
+use engine::dispatch::sharing::apply;
 
 use super::connections::Connections;
 use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::HttpServer;
 use super::process::HostProcess;
+use super::subsystems::PLUGINS;
 use super::{EventLoop, Node, listeners, users};
 use crate::bus::SavedState;
 use crate::process::Process;
@@ -142,7 +143,7 @@ impl Node {
         }
         let http = HttpServer::listen(listeners::bind_http(&config)?, &registry)?;
 
-        let mut core = Core::new(config, table.full_names(), now);
+        let mut core = Core::new(config, table.full_names(), PLUGINS, now);
         users::create(&mut core, table, items)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.connector = Connector::new(registry.clone(), waker.clone());

@@ -5,11 +5,11 @@
 
 use base::resp::Error;
 use base::text::strerror;
-use node::clients::ClientId;
-use node::clients::client::Blocked;
-use node::clients::pause::PauseBy;
-use node::core::{Core, Task};
-use node::dispatch::{blocked, execute};
+use clients::ClientId;
+use clients::client::Blocked;
+use clients::pause::PauseBy;
+use engine::core::{Core, Task};
+use engine::dispatch::{blocked, execute, standby};
 
 use super::EventLoop;
 use super::aof::bgrewriteaof_command;
@@ -60,7 +60,7 @@ impl EventLoop {
             Task::Segfault { client, args } => self.process.segfault(core, client, &args),
             Task::AbortShutdown => self.cancel_shutdown(core),
             Task::Shutdown { client, how } => self.shutdown_command(core, client, how),
-            Task::UnblockWriters => node::change_feed::standby::unblock_writers(core, self.table),
+            Task::UnblockWriters => standby::unblock_writers(core, self.table),
             Task::Unpaused => self.on_pause_end(core),
             Task::Unblocked(id) => {
                 if let Some(token) = core.clients.token_of(id) {

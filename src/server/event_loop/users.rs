@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use cluster::shared::Items;
-use node::acl::{RulesError, has_blanks};
-use node::config::{LoadError, OPEN_BUS, UserLine};
-use node::core::Core;
-use node::dispatch::{Table, permissions, sharing};
+use config::acl::{RulesError, has_blanks};
+use config::{LoadError, OPEN_BUS, UserLine};
+use engine::core::Core;
+use engine::dispatch::{Table, permissions, sharing};
 
 /// Creates the users. An error aborts the startup.
 pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> io::Result<()> {

@@ -12,11 +12,11 @@ use base::glob;
 use base::resp::OwnedArgs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use node::acl::{DEFAULT_USER, DenialReason, User, UserId};
-use node::clients::{Client, ClientId};
-use node::config::TlsAuthClients;
-use node::core::{Actor, Core};
-use node::dispatch::{Registered, Table, gates, permissions};
+use clients::{Client, ClientId};
+use config::TlsAuthClients;
+use config::acl::{DEFAULT_USER, DenialReason, User, UserId};
+use engine::core::{Actor, Core};
+use engine::dispatch::{Registered, Table, gates, permissions};
 
 use super::request::{HttpPeer, HttpRequest};
 use super::response::HttpResponse;

@@ -17,14 +17,15 @@ use std::fmt::Write as _;
 use base::io::clock;
 use cluster::autopilot::{AutopilotActivity, HealthIssueKind};
 use cluster::{Cluster, ClusterNode, ClusterState, DiskHealth, NodeFlags, PrimaryStatus};
-use node::core::Core;
+use engine::core::Core;
 
 use super::response::HttpResponse;
 
 /// Builds the response to `/readyz`, with one line per check.
 pub fn readiness(core: &Core) -> HttpResponse {
     // Without `build-indexes`, a backfill never ends, and the operator must still reach the node.
-    let is_backfilling = core.config.build_indexes && node::health::is_rebuilding_indexes(core);
+    let is_backfilling =
+        core.config.build_indexes && engine::core::health::is_rebuilding_indexes(core);
     let checks = [
         Some(("data", data(core))),
         core.replication.health().map(|result| ("replication", result)),

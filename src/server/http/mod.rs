@@ -15,8 +15,8 @@ mod response;
 mod views;
 
 use access::Visitor;
-use node::core::Core;
-use node::dispatch::Table;
+use engine::core::Core;
+use engine::dispatch::Table;
 pub use request::HttpPeer;
 use request::{HttpRequest, ParsedRequest};
 pub use response::HttpResponse;

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::time::{Duration, UNIX_EPOCH};
 
+use engine::core::Now;
 use httpdate::HttpDate;
-use node::core::Now;
 
 /// The Content Security Policy of the dashboard: it allows only inline scripts and styles, and
 /// loads nothing from other origins.

@@ -8,13 +8,12 @@
 use std::cmp::Reverse;
 
 use base::slots::SlotSet;
+use clients::observe::command_log::LogKind;
+use clients::observe::top_keys::BigKeySearch;
 use cluster::autopilot::{HealthIssue, HealthIssueKind, Overview, TOP_KEYS, TopKey, TopKeys};
 use cluster::{ClientTransport, Cluster, ClusterNode, ClusterState, NodeFlags, NodeIndex};
-use node::core::Core;
-use node::health;
-use node::migration::slots::MigrationJob;
-use node::observe::command_log::LogKind;
-use node::observe::top_keys::BigKeySearch;
+use engine::core::{Core, health};
+use persistence::migration::slots::MigrationJob;
 
 use super::access::Visitor;
 use super::json::JsonWriter;

@@ -3,10 +3,10 @@
 use std::io::{IsTerminal, stdout};
 
 use base::numbers::bytes_to_human;
-use node::config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
-use node::config::{Config, LogFormat, MaxMemory};
-use node::core::Core;
-use node::memory::MemoryBudget;
+use clients::memory::MemoryBudget;
+use config::version::{ARCH_BITS, REDIS_VERSION, VERSION};
+use config::{Config, LogFormat, MaxMemory};
+use engine::core::Core;
 
 use super::logging;
 

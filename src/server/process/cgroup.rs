@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use node::memory::MemoryBudget;
+use clients::memory::MemoryBudget;
 
 /// The file names used by one cgroup version.
 struct Version {

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use base::io::{clock, platform};
-use node::config::{Config, MaxMemory};
+use config::{Config, MaxMemory};
 
 const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";

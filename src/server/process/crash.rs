@@ -11,7 +11,6 @@
 
 use std::backtrace::Backtrace;
 use std::ffi::{OsStr, c_int, c_void};
-use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::mem::ManuallyDrop;
@@ -19,20 +18,21 @@ use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;
-use std::ptr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr};
+use std::{fmt, ptr};
 
 use base::io::clock;
 use base::redact;
 use base::resp::Args;
 use base::text::repr;
+use clients::Client;
+use config::version::REDIS_VERSION;
+use config::{Config, debug_lines};
+use engine::core::info::{self, Sections};
+use engine::core::{Core, Unit};
 use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
-use node::clients::Client;
-use node::config::version::REDIS_VERSION;
-use node::config::{Config, debug_lines};
-use node::core::info::{self, Sections};
-use node::core::{Core, Unit};
 
 /// The signals that report a fault of the process.
 const FATAL: [Signal; 5] =

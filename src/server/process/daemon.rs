@@ -8,8 +8,8 @@ use base::io::descriptors::OwnFile;
 use base::io::platform::abstract_address;
 pub use base::io::platform::{daemonize, disable_huge_pages};
 use base::text::strerror;
+use config::{Config, Supervised, process_title};
 use nix::sys::signal::{Signal, raise};
-use node::config::{Config, Supervised, process_title};
 
 use super::title;
 

@@ -10,16 +10,15 @@ use std::ffi::CString;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{PoisonError, RwLock};
+use std::sync::{OnceLock, PoisonError, RwLock};
 
 use base::io::{clock, descriptors};
 use base::text::json_string_into;
+use config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
 use env_logger::fmt::Formatter;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use nix::syslog::{Facility, LogFlags, Severity};
-use node::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
 use tz::{DateTime, TimeZone, TimeZoneRef};
 
 /// Target of messages that are written without time and process id (Redis: LL_RAW).
@@ -188,7 +187,7 @@ fn message_of(record: &Record<'_>) -> String {
 }
 
 /// Logs a message from the configuration parser.
-pub fn note(note: &node::config::StartupLogLine) {
+pub fn note(note: &config::StartupLogLine) {
     let level = match note.level {
         LogLevel::Debug => Level::Trace,
         LogLevel::Verbose => Level::Debug,

@@ -33,10 +33,10 @@ use base::io::net::{Registry, Token};
 use base::io::{descriptors, platform};
 use base::limits::FREE_PAGES_KEPT_MS;
 use base::{alloc, redact};
-use node::config::{Apply, Config, Supervised};
-use node::core::Core;
-use node::memory::MemoryBudget;
-use node::observe::system::System;
+use clients::memory::MemoryBudget;
+use clients::observe::system::System;
+use config::{Apply, Config, Supervised};
+use engine::core::Core;
 pub use signals::Signals;
 
 /// A node's access to the process that it runs in.

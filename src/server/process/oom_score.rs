@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use base::text::strerror;
-use node::config::{Config, OomScoreAdj};
+use config::{Config, OomScoreAdj};
 
 const OOM_SCORE_FILE: &str = "/proc/self/oom_score_adj";
 /// Lowest and highest score that the kernel accepts.

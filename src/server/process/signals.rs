@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::io::net::{Registry, Token};
+use config::{Config, ShutdownFlags};
+use engine::core::ShutdownOptions;
 use nix::sys::signal::{SigSet, Signal};
-use node::config::{Config, ShutdownFlags};
-use node::core::ShutdownOptions;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::low_level::pipe;

@@ -5,10 +5,10 @@ use std::sync::OnceLock;
 
 use base::alloc;
 use base::io::platform;
+use clients::observe::system::{CpuTime, System, SystemFacts};
 use nix::sys::resource::{Usage, UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
 use nix::sys::utsname::uname;
-use node::observe::system::{CpuTime, System, SystemFacts};
 
 /// Takes a new sample.
 pub fn sample() -> System {

@@ -9,13 +9,14 @@
 use std::ffi::{CString, c_int};
 use std::fmt::Write;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use arrayvec::ArrayString;
 use base::io::clock;
+use config::Config;
 use nix::errno::Errno;
 use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
-use node::config::Config;
 
 /// The file of the server log. An empty name means standard output.
 static LOGFILE: OnceLock<CString> = OnceLock::new();

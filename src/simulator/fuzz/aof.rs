@@ -7,10 +7,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 use base::resp::write_command;
-use node::aof::check::{self, Console};
-use node::aof::checksum::Checksum;
-use node::aof::commands::{CommandReader, ReadError};
-use node::aof::manifest::Manifest;
+use persistence::aof::check::{self, Console};
+use persistence::aof::checksum::Checksum;
+use persistence::aof::commands::{CommandReader, ReadError};
+use persistence::aof::manifest::Manifest;
 use server::Node;
 
 use super::bench::{CONFIG, table, with_bounded_memory};

@@ -1,9 +1,9 @@
 //! The manifest of a backup, and the chunks of an archive. The `rdb` target covers the snapshots.
 
-use cli::archive::chunk::{Chunk, ChunkHeader};
-use cli::backup::manifest::{Manifest, with_checksum};
+use change_feed::wire::{FeedRecord, ResetReason, Section, SectionHeader, SlotCursor};
 use consensus::slot_map::Slots;
-use node::change_feed::wire::{FeedRecord, ResetReason, Section, SectionHeader, SlotCursor};
+use tools::archive::chunk::{Chunk, ChunkHeader};
+use tools::backup::manifest::{Manifest, with_checksum};
 
 use super::Seeds;
 use super::bench::with_bounded_memory;

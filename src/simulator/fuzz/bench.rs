@@ -8,12 +8,12 @@ use base::io::clock::thread_cpu_time_us;
 use base::numbers::parse_i64;
 use base::resp::OwnedArgs;
 use base::rng::Rng;
-use node::clients::client::ClientFlags;
-use node::clients::{Client, ClientId};
-use node::config::Config;
-use node::core::{Core, Now};
-use node::dispatch::command::Group;
-use node::dispatch::{Table, execute};
+use clients::client::ClientFlags;
+use clients::{Client, ClientId};
+use config::Config;
+use engine::core::{Core, Now};
+use engine::dispatch::command::Group;
+use engine::dispatch::{Table, execute};
 
 use super::{parts, traffic};
 
@@ -91,7 +91,7 @@ impl Bench {
         COUNTED.with(|_| ());
 
         let now = Now::at(FROZEN_UNIX_US);
-        let mut core = Core::new(CONFIG.clone(), table().full_names(), now);
+        let mut core = Core::new(CONFIG.clone(), table().full_names(), commands::PLUGINS, now);
         core.rng = Rng::seeded(1);
         core.keyspace.seed(1);
         let mut client = Client::new(ClientId(1), 0, 0);

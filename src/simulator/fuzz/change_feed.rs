@@ -3,16 +3,16 @@
 use base::format;
 use base::resp::{Args, write_command};
 use bytes::Bytes;
-use cli::standby::narrow;
+use change_feed::wire::{
+    Cause, FeedCommand, FeedCursor, FeedPosition, FeedRecord, ResetReason, Section, SectionHeader,
+    SlotCursor, SlotProgress, UnitDecoder,
+};
+use change_feed::{FEED, FeedEntry, LoggedFeedState, entries};
 use consensus::change_feed::{
     CopyRole, LineageEntry, LogExtent, ReadDecision, RecordChange, ShardLineage,
 };
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};
-use node::change_feed::wire::{
-    Cause, FeedCommand, FeedCursor, FeedPosition, FeedRecord, ResetReason, Section, SectionHeader,
-    SlotCursor, SlotProgress, UnitDecoder,
-};
-use node::change_feed::{FeedEntry, LoggedFeedState, entries};
+use tools::standby::narrow;
 
 use super::Seeds;
 use super::bench::{Bench, OK, table, with_bounded_memory};
@@ -161,7 +161,7 @@ pub fn feed_entries(input: &[u8]) -> bool {
         }
     }
 
-    let saved = bench.core.change_feed.logged.snapshot();
+    let saved = bench.core.plugins[FEED].logged.snapshot();
     let mut loaded = LoggedFeedState::default();
     for entry in &saved {
         loaded.apply(FeedEntry::parse(&entry.to_text()).expect("an entry").expect("a valid one"));
@@ -196,7 +196,7 @@ pub fn entry_seeds() -> Seeds {
     let mut bench = Bench::new();
     for request in ["CHANGES DEMOTE", "CHANGES PROMOTE"] {
         bench.line(request);
-        seeds.extend(bench.core.change_feed.logged.snapshot().iter().map(FeedEntry::to_text));
+        seeds.extend(bench.core.plugins[FEED].logged.snapshot().iter().map(FeedEntry::to_text));
     }
     seeds
 }

@@ -5,8 +5,8 @@ use std::io;
 
 use base::crc64;
 use base::text::from_hex;
-use node::core::value_limits::load_options;
-use node::snapshot::{LoadError, LoadOptions, LoadOutcome, SnapshotLoader};
+use engine::core::value_limits::load_options;
+use persistence::snapshot::{LoadError, LoadOptions, LoadOutcome, SnapshotLoader};
 use storage::rdb::reader::RdbError;
 use storage::rdb::{CorruptData, VERSION, check};
 

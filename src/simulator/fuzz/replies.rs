@@ -2,9 +2,9 @@
 
 use base::resp::{Encoded, OwnedArgs, Reply, Scanner};
 use base::rng::Rng;
-use node::proxy::feeds::wire::{FeedPosition, FeedRecord, FeedRequest};
-use node::proxy::wire::{HeaderAck, Refusal};
-use node::proxy::{Join, Merge};
+use clients::feed_wire::{FeedPosition, FeedRecord, FeedRequest};
+use proxy::wire::{HeaderAck, Refusal};
+use proxy::{Join, Merge};
 
 use super::Seeds;
 

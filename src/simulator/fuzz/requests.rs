@@ -4,7 +4,7 @@ use base::limits::{BIG_ARG_BYTES, INLINE_BYTES_MAX};
 use base::numbers::parse_i64;
 use base::resp::reference::{CLIENT, PRIMARY, UNAUTHENTICATED, reference, split, whole};
 use base::text::split_args;
-use node::dispatch::command::Flags;
+use engine::dispatch::command::Flags;
 
 use super::bench::{Bench, table};
 use super::{Seeds, text, traffic};

@@ -1,8 +1,8 @@
 //! The file that stores the cluster-wide items, and the values of those items.
 
 use cluster::shared::{SharedItems, read_file};
-use node::config::{Flags, all_directives};
-use node::dispatch::sharing::apply;
+use config::{Flags, all_directives};
+use engine::dispatch::sharing::apply;
 
 use super::Seeds;
 use super::bench::{Bench, CONFIG, table, with_bounded_memory};

@@ -11,9 +11,8 @@ use base::io::clock;
 use base::io::net::net;
 use base::io::simulated::net::namespace_at;
 use base::io::simulated::{self, HostId};
-use cluster::ClusterId;
-use cluster::{Cluster, ClusterState, PossibleLoss, SlotSet};
-use node::core::Core;
+use cluster::{Cluster, ClusterId, ClusterState, PossibleLoss, SlotSet};
+use engine::core::Core;
 
 use super::faults::Fault;
 use super::history::{Anomaly, Finding};

@@ -9,7 +9,7 @@ use base::io::simulated::disk::DATA;
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
 use cluster::{Cluster, PossibleLoss};
-use node::set_aside;
+use persistence::set_aside;
 
 use super::history::{Anomaly, Finding};
 use super::operator::order;

@@ -65,13 +65,12 @@ use std::time::Duration;
 
 use base::io::clock;
 use base::io::net::PollSource;
-use base::io::simulated::disk::Volume;
-use base::io::simulated::{self, Crash, HostId, TaskId, World, disk};
+use base::io::simulated::disk::{self, Volume};
+use base::io::simulated::{self, Crash, HostId, TaskId, World};
 use base::io::worker::Step;
 use base::limits::SLOTS;
-use cluster::BootstrapNode;
-use cluster::{Cluster, NodeAddress};
-use node::config::Config;
+use cluster::{BootstrapNode, Cluster, NodeAddress};
+use config::Config;
 use server::Node;
 use storage::keyspace::audit;
 

@@ -1,6 +1,6 @@
 //! An operator enables and disables the AOF of a single node, and mixes that with saves and
 //! rewrites, until the node crashes. Whichever file is newer, a start with `appendonly yes` must
-//! succeed and find every write that the node has reported as durable. `node::aof::outdated`
+//! succeed and find every write that the node has reported as durable. `persistence::aof::outdated`
 //! describes the protocol under test.
 
 use base::io::simulated::{self, Crash};

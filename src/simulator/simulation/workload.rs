@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
-use node::durability::is_uncommitted;
+use persistence::durability::is_uncommitted;
 
 use super::history::{Access, Anomaly, Finding, Key, Operation, Outcome, Seen, Value};
 use super::plan::pick;

@@ -51,7 +51,7 @@ pub trait Extension: Any + Debug + Send + Sync {
     fn rewrite(&self, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]]));
 
     /// Visits the names of the other keys that the value refers to, such as the compactions of a
-    /// time series. `node/module/linked_keys.rs` has the rules for such links.
+    /// time series. `engine/dispatch/linked_keys.rs` has the rules for such links.
     fn links(&self, _visit: &mut dyn FnMut(&[u8])) {}
 
     /// Tells a value with links that its own key, or a linked one, has been renamed. This has

@@ -1,8 +1,8 @@
 //! A standby whose slots change their owner.
 
+use change_feed::wire::IncompleteReason;
 use common::cluster::{Member, start_cluster, wait_for_cluster};
 use common::wait_until;
-use node::change_feed::wire::IncompleteReason;
 
 use super::*;
 

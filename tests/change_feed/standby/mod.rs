@@ -4,12 +4,12 @@ mod cluster;
 mod single;
 
 use base::format;
-use common::{Client, wait_for};
-use consensus::slot_map::SlotSpan;
-use node::change_feed::wire::{
+use change_feed::wire::{
     Cause, FeedCommand, FeedPosition, FeedRecord, ResetReason, Section, SectionHeader, SlotCursor,
     SlotRole, StandbyReport, StandbySlot,
 };
+use common::{Client, wait_for};
+use consensus::slot_map::SlotSpan;
 
 const COPYING: SlotCursor = SlotCursor::Copying { job: 7, piece: 0 };
 /// The slots of the keys `b` and `a`, in the lower and the upper half.

@@ -1,9 +1,9 @@
 //! A standby outside a cluster.
 
+use change_feed::wire::IncompleteReason;
+use change_feed::wire::SlotCursor::Start;
 use common::values::waiter;
 use common::{Node, config_in, field, number, wait_for_rewrite, wait_until};
-use node::change_feed::wire::IncompleteReason;
-use node::change_feed::wire::SlotCursor::Start;
 
 use super::*;
 

@@ -122,7 +122,7 @@ pub struct Role {
     local_data: LocalData,
 }
 
-/// How the data that this node has started with affects its role (`node/recovery.rs`).
+/// How the data that this node has started with affects its role (`engine/core/recovery.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalData {
     Ordinary,

@@ -5,7 +5,7 @@ use base::budget::{Budget, OverBudget};
 use base::long_double::LongDouble;
 use base::numbers::parse_f64;
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::data::listpack::Element;
 
 use super::{Scan, ScanStep, stored_text};

@@ -3,8 +3,8 @@
 use base::budget::{Budget, OverBudget};
 use base::glob;
 use base::resp::{Error, Reply};
+use engine::dispatch::Context;
 use memchr::memmem::Finder;
-use node::dispatch::Context;
 use storage::data::listpack::Element;
 
 use super::{Scan, ScanStep};

@@ -6,7 +6,7 @@
 
 use base::budget::{Budget, OverBudget};
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::data::listpack::Element;
 
 use super::{Scan, ScanStep};

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 use base::budget::{Budget, OverBudget, UNITS_PER_MS};
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::data::listpack::Element;
 
 use crate::Array;

@@ -7,20 +7,19 @@
 use std::collections::BTreeSet;
 
 use base::resp::{Error, Reply};
-use node::acl::Access;
-use node::dispatch::{Context, sharing};
-use node::module::scatter_gather::parts_of;
+use config::acl::Access;
+use engine::dispatch::{Context, sharing, standby};
+use engine::module::scatter_gather::parts_of;
 use storage::keyspace::FreeMode;
 use storage::keyspace::events::EventClass;
 
 use super::{check_permissions, find_index, index_of, missing_index};
-use crate::ParkedCommand;
 use crate::catalog::{CatalogEdit, CatalogKind, CatalogName, SYNUPDATE, take_words};
 use crate::index::{IndexLayout, IndexSerial};
 use crate::schema::IndexFlags;
 use crate::schema::arguments::error;
 use crate::work::WorkBudget;
-use crate::{SearchAccess, scheduling, shared_items};
+use crate::{ParkedCommand, SearchAccess, scheduling, shared_items};
 
 /// The catalog edits that a command wants to make, and its integer reply (`None` for `OK`).
 type Plan = (Vec<CatalogEdit>, Option<usize>);
@@ -196,8 +195,8 @@ pub fn dropindex(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// index can be dropped now. If it returns false, the command has either replied or blocked.
 fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.search_mut().queries.take(ctx.client.id.0);
-    let gathered = ctx.core.gathered.take(ctx.client.id);
-    node::change_feed::standby::check_writable(ctx.core)?;
+    let gathered = ctx.take_shard_replies();
+    standby::check_writable(ctx.core)?;
     let serial = find_index(ctx, 1, Access::all())?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use ::commands::strings::delete;
 use base::resp::{Error, Reply};
-use node::acl::Access;
-use node::dispatch::Context;
+use config::acl::Access;
+use engine::dispatch::Context;
 use storage::keyspace::FreeMode;
 
 use super::{find_index, index_of};

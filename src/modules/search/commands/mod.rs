@@ -10,11 +10,11 @@ mod rounds;
 mod settings;
 
 use base::resp::Error;
-use node::acl::{Access, DenialReason};
-use node::core::Core;
-use node::dispatch::Context;
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use config::acl::{Access, DenialReason};
+use engine::core::Core;
+use engine::dispatch::Context;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 pub use queries::adapt_request;
 
 use crate::index::{Index, IndexLayout, IndexSerial};

@@ -9,12 +9,12 @@
 use base::io::clock;
 use base::numbers::parse_u64;
 use base::resp::{Args, Cursor, Error, OwnedArgs};
+use clients::Client;
+use clients::client::ClientFlags;
 use cluster::{NodeId, NodeIndex};
-use node::acl::Access;
-use node::clients::Client;
-use node::clients::client::ClientFlags;
-use node::core::Core;
-use node::dispatch::{Command, Context, proxy};
+use config::acl::Access;
+use engine::core::Core;
+use engine::dispatch::{Command, Context, proxy};
 
 use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;
@@ -23,8 +23,7 @@ use crate::scheduling::{self, SliceOutcome, kept_query_bytes, query_bytes_max};
 use crate::schema::arguments::{count, error};
 use crate::tasks::{self, IndexView, QueryRole, TaskConstructor, TaskSetup, info};
 use crate::work::WorkBudget;
-use crate::{DocSet, ParkedCommand, QueryJob};
-use crate::{SearchAccess, directives};
+use crate::{DocSet, ParkedCommand, QueryJob, SearchAccess, directives};
 
 /// A cursor ID consists of [`NODE_BITS`] bits that identify its node, followed by this many random
 /// bits. The total of 53 bits fits into a double, which some clients require.
@@ -34,7 +33,7 @@ const NODE_BITS: u32 = 23;
 /// each byte of it.
 const BYTES_PER_INDEX_BYTE: usize = 4;
 
-/// Implements [`node::module::IndexHooks::adapt_request`].
+/// Implements `engine::module::IndexHooks::adapt_request`.
 pub fn adapt_request(client: &Client, command: &Command, args: Args<'_>) -> Option<OwnedArgs> {
     if command.full_name != "ft.search" || !client.is_glide() {
         return None;
@@ -98,12 +97,10 @@ fn explanation(ctx: &mut Context<'_>) -> Result<String, Error> {
 fn run(ctx: &mut Context<'_>, begin: TaskConstructor) -> Result<(), Error> {
     match ctx.core.search_mut().queries.take(ctx.client.id.0) {
         ParkedCommand::Job(job) => resume(ctx, *job, Some(begin)),
-        ParkedCommand::Nothing | ParkedCommand::Deletion(_) => {
-            match ctx.core.gathered.take(ctx.client.id) {
-                Some(replies) => rounds::start_after_asking(ctx, begin, replies),
-                None => start(ctx, begin, clock::now_ms()),
-            }
-        }
+        ParkedCommand::Nothing | ParkedCommand::Deletion(_) => match ctx.take_shard_replies() {
+            Some(replies) => rounds::start_after_asking(ctx, begin, replies),
+            None => start(ctx, begin, clock::now_ms()),
+        },
     }
 }
 
@@ -200,7 +197,7 @@ fn resume(
     job: QueryJob,
     begin: Option<TaskConstructor>,
 ) -> Result<(), Error> {
-    if let Some(replies) = ctx.core.gathered.take(ctx.client.id) {
+    if let Some(replies) = ctx.take_shard_replies() {
         return rounds::end_round(ctx, job, begin, replies);
     }
 

@@ -1,4 +1,4 @@
-//! Runs the rounds between a coordinator and the shards; see [`node::module::scatter_gather`].
+//! Runs the rounds between a coordinator and the shards; see `engine::module::scatter_gather`.
 //!
 //! The coordinator's job decides what to ask for, and is parked until all shards have replied. A
 //! shard starts a new job for each round, except that it keeps the job of an aggregation as a
@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use base::io::clock;
 use base::resp::{Encoded, Error};
 use bytes::Bytes;
-use node::acl::Access;
-use node::core::Core;
-use node::dispatch::Context;
-use node::module::scatter_gather::{is_message_rejected, parts_of, unreadable_message};
+use config::acl::Access;
+use engine::core::Core;
+use engine::dispatch::Context;
+use engine::module::scatter_gather::{is_message_rejected, parts_of, unreadable_message};
 
 use super::queries::{name_position, new_job, restart_or_fail, run_slice};
 use super::{find_index, index_of, missing_index};

@@ -3,8 +3,8 @@
 use ::commands::config::set_directives;
 use base::glob;
 use base::resp::Error;
-use node::config::Directive;
-use node::dispatch::Context;
+use config::Directive;
+use engine::dispatch::Context;
 
 use crate::directives;
 use crate::schema::arguments::error;

@@ -2,8 +2,8 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use node::dispatch::Context;
-use node::module::values::{changed, read, store, write};
+use engine::dispatch::Context;
+use engine::module::values::{changed, read, store, write};
 
 use super::TEXT_BYTES_MAX;
 use super::lookup::Lookup;

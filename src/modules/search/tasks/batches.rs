@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use base::resp::Error;
 use bytes::{Buf, Bytes};
-use node::module::scatter_gather::{SlotsDigest, unreadable_message};
+use engine::module::scatter_gather::{SlotsDigest, unreadable_message};
 
 use super::rounds::{Shard, ShardRequest, decode_digest, decode_word, encode_word, lost_cursor};
 use super::{ShardResults, corrupt_shard_reply};

@@ -49,8 +49,8 @@ use std::sync::Arc;
 
 use base::resp::{Cursor, Error, Protocol, Reply};
 use bytes::{Buf, Bytes};
-pub use node::module::scatter_gather::corrupt_shard_reply;
-use node::module::scatter_gather::unreadable_message;
+pub use engine::module::scatter_gather::corrupt_shard_reply;
+use engine::module::scatter_gather::unreadable_message;
 use storage::keyspace::Keyspace;
 
 use self::ranking::Ranking;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use base::limits::SLOTS;
 use base::resp::{Error, Reply};
 use bytes::{Buf, Bytes};
-use node::module::scatter_gather::SlotsDigest;
+use engine::module::scatter_gather::SlotsDigest;
 
 use super::best::{Rank, TieBreaker};
 use super::ranking::{Ranking, SortOrder};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use base::resp::Error;
-use node::module::scatter_gather::SlotsDigest;
+use engine::module::scatter_gather::SlotsDigest;
 
 use crate::matcher::Statistics;
 use crate::schema::arguments::error;

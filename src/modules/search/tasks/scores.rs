@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base::resp::{Error, Reply};
 use bytes::Buf;
-use node::module::scatter_gather::unreadable_message;
+use engine::module::scatter_gather::unreadable_message;
 use roaring::bitmap::IntoIter;
 
 use super::ranking::Ranking;

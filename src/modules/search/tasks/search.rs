@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base::budget::Budget;
 use base::resp::{Cursor, Error, Reply};
-use node::module::scatter_gather::{SlotsDigest, unreadable_message};
+use engine::module::scatter_gather::{SlotsDigest, unreadable_message};
 
 use super::best::{Hit, Rank};
 use super::pages::{self, PageMerger};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use base::budget::OverBudget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::values;
+use engine::dispatch::Context;
+use engine::module::values;
 
 use super::options::{Grammar, QueryOptions, RangeQuery, wrong_arity};
 use super::rows::{MERGE_UNITS, Rows, TimestampMerge};

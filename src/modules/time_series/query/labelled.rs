@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use base::budget::OverBudget;
 use base::resp::Error;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::options::{Grammar, Grouping, QueryOptions, RangeQuery, ShownLabels, wrong_arity};
 use super::rows::Rows;

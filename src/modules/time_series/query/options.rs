@@ -5,7 +5,7 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use crate::aggregate::{Aggregator, Buckets};
 use crate::errors::tsdb;

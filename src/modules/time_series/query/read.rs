@@ -2,9 +2,9 @@
 
 use base::numbers::parse_i64;
 use base::resp::{Error, OwnedArgs};
-use node::clients::client::Deadline;
-use node::dispatch::Context;
-use node::module::values;
+use clients::client::Deadline;
+use engine::dispatch::Context;
+use engine::module::values;
 use storage::keyspace::waiting::WaitFor;
 
 use super::keyed::reply_range;

@@ -5,7 +5,7 @@
 //! gates check before each slice that the node still serves exactly the expected slots.
 
 use base::resp::Error;
-use node::dispatch::Context;
+use engine::dispatch::Context;
 use storage::keyspace::Lookup;
 
 use super::labelled::{LabelQuery, Match, MatchSamples, Matches, Wanted};

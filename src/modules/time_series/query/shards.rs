@@ -1,7 +1,7 @@
 //! Label queries in a cluster.
 //!
 //! The coordinator sends the request to all primaries, in one round that covers each slot exactly
-//! once (`node::module::scatter_gather`). A shard filters and aggregates its series, but does not
+//! once (`engine::module::scatter_gather`). A shard filters and aggregates its series, but does not
 //! group them. The coordinator can then reduce in the order of the keys, and gets the same bits as
 //! a single node would.
 //!
@@ -10,8 +10,8 @@
 //! in little-endian order, and a string follows its length.
 
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
-use node::module::scatter_gather::{corrupt_shard_reply, part_reply, parts_of};
+use engine::dispatch::Context;
+use engine::module::scatter_gather::{corrupt_shard_reply, part_reply, parts_of};
 
 use super::labelled::{LabelQuery, Match, MatchSamples, Matches, Wanted};
 use super::options::ShownLabels;
@@ -70,7 +70,7 @@ pub async fn write_part(
 
 /// Asks the shards or, once they have replied, starts the task that merges their parts.
 pub fn coordinate(ctx: &mut Context<'_>, query: LabelQuery, mut meter: Meter) -> Result<(), Error> {
-    let Some(replies) = ctx.core.gathered.take(ctx.client.id) else { return ctx.fan_out(None) };
+    let Some(replies) = ctx.take_shard_replies() else { return ctx.fan_out(None) };
     let parts = parts_of(replies, Some(FORMAT_VERSION), corrupt_shard_reply())?;
     let columns = match &query.wanted {
         Wanted::Range(range) => range.aggregators(0).len().max(1),

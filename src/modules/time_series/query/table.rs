@@ -1,7 +1,7 @@
 //! Declares the commands that query time series.
 
-use node::dispatch::command::Handler;
-use node::dispatch::declare::*;
+use engine::dispatch::command::Handler;
+use engine::dispatch::declare::*;
 
 use super::task::resume_or;
 use super::{keyed, labelled, read};

@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use base::budget::{Budget, OverBudget, UNITS_PER_MS};
 use base::resp::{Error, Reply};
-use node::dispatch::Context;
+use engine::dispatch::Context;
 
 use super::read::Wait;
 use super::selection::Selection;
@@ -103,7 +103,7 @@ pub fn resume_or(
             let outcome = begin(ctx);
             // A coordinator parses its request again, and may exceed its budget only then.
             if outcome.is_err() {
-                ctx.core.gathered.take(ctx.client.id);
+                ctx.take_shard_replies();
             }
             outcome
         }

@@ -2,9 +2,9 @@
 
 use base::numbers::parse_i64;
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::linked_keys::{LinkedKey, NamedKey};
-use node::module::values;
+use engine::dispatch::Context;
+use engine::dispatch::linked_keys::{LinkedKey, NamedKey};
+use engine::module::values;
 use storage::keyspace::Key;
 use storage::keyspace::audit::KeyAccess;
 

@@ -1,7 +1,7 @@
 //! Compaction rules, which aggregate the samples of a *source* series into a *destination*.
 //!
 //! The source stores the rule with its open bucket, and the destination stores the source's name.
-//! The two are linked keys ([`node::module::linked_keys`]), so a rule is *live* only while each
+//! The two are linked keys (`engine::dispatch::linked_keys`), so a rule is *live* only while each
 //! names the other. A rule that is not live is invisible, and is dropped when it would next write.
 //!
 //! Only the command that changes the source is propagated. A replica has the same open buckets, and
@@ -12,8 +12,8 @@ pub mod policy;
 mod rule;
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::linked_keys::{self, LinkedKey, NamedKey};
+use engine::dispatch::Context;
+use engine::dispatch::linked_keys::{self, LinkedKey, NamedKey};
 use storage::keyspace::audit::KeyAccess;
 use storage::keyspace::{Key, Keyspace};
 

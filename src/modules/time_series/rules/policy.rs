@@ -1,8 +1,7 @@
 //! The rules that `ts-compaction-policy` gives to a series that its first sample creates.
 
 use base::resp::Error;
-use node::dispatch::Context;
-use node::module::linked_keys;
+use engine::dispatch::{Context, linked_keys};
 use storage::keyspace::Key;
 
 use super::{Rule, commands};

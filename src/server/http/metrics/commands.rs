@@ -4,10 +4,10 @@
 
 use std::borrow::Cow;
 
-use node::core::Core;
-use node::observe::durations::Durations;
-use node::observe::fields::Fields;
-use node::observe::prometheus::{MetricKind, MetricsText, count};
+use clients::observe::durations::Durations;
+use clients::observe::fields::Fields;
+use clients::observe::prometheus::{MetricKind, MetricsText, count};
+use engine::core::Core;
 
 use super::decimal;
 

@@ -8,13 +8,12 @@ mod replication;
 
 use arrayvec::ArrayString;
 use base::io::tls::Validities;
+use clients::observe::command_log::LogKind;
+use clients::observe::fields::Fields;
+use clients::observe::prometheus::{MetricKind, MetricsText, count, field, text_of};
 use cluster::autopilot::{AutopilotActivity, HealthIssueKind};
-use node::core::Core;
-use node::core::info::{self, Sections, cluster_fields};
-use node::health;
-use node::observe::command_log::LogKind;
-use node::observe::fields::Fields;
-use node::observe::prometheus::{MetricKind, MetricsText, count, field, text_of};
+use engine::core::info::{self, Sections, cluster_fields};
+use engine::core::{Core, health};
 
 use super::access::Visitor;
 use super::response::HttpResponse;
@@ -77,7 +76,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
     databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
-    for (hooks, index) in node::module::index_hooks().zip(core.indexes.iter()) {
+    for (hooks, index) in engine::module::index_hooks().zip(core.indexes.iter()) {
         let shows_names = may_run(hooks.list_command) && may_run("keys *");
         index.write_metrics(&core.keyspace, shows_names, &mut sheet);
     }

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use node::observe::prometheus::MetricKind::{self, Counter, Gauge};
+use clients::observe::prometheus::MetricKind::{self, Counter, Gauge};
 use rustc_hash::FxHashMap;
 
 /// The metric for a field of INFO or CLUSTER INFO, without the prefix `redis_`. None if the field

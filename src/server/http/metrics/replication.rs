@@ -1,7 +1,7 @@
 //! Metrics of the links to a primary and to replicas, from the fields of INFO.
 
-use node::observe::fields::Fields;
-use node::observe::prometheus::{MetricKind, MetricsText, field};
+use clients::observe::fields::Fields;
+use clients::observe::prometheus::{MetricKind, MetricsText, field};
 
 /// Writes the metrics of the role that the node has.
 pub fn write(fields: &Fields, sheet: &mut MetricsText) {
@@ -53,7 +53,7 @@ fn replicas(fields: &Fields, sheet: &mut MetricsText) {
 
 #[cfg(test)]
 mod tests {
-    use node::observe::fields::FieldValue;
+    use clients::observe::fields::FieldValue;
 
     use super::*;
 

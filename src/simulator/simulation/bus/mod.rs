@@ -25,7 +25,7 @@ use cluster::wire::{
 use cluster::{
     Cluster, ClusterAction, ClusterNode, ClusterState, Env, LinkId, NodeId, NodeIndex, SlotSet,
 };
-use node::core::{Core, Now};
+use engine::core::{Core, Now};
 
 use super::{BUS_PORT, Connection, OPERATOR, PORT, Reply, Simulation, address, ms};
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use base::io::clock;
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
-use consensus::slot_map::{RangeMap, Slots};
-use node::change_feed::wire::{
+use change_feed::wire::{
     FeedCommand, FeedCursor, FeedPosition, FeedRecord, ResetReason, Section, SectionHeader,
     SlotCursor,
 };
+use consensus::slot_map::{RangeMap, Slots};
 
 use super::contents::{Contents, read_list};
 use super::mirror::{Lists, Mirror, covers};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::slots::SlotSet;
 use cluster::ServiceState;
 use commands::debug::value_digest;
-use node::core::Core;
+use engine::core::Core;
 use storage::keyspace::Sharding;
 use storage::value::list::Direction;
 use storage::value::stream::Id;

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use base::format;
 use base::io::simulated::{self, HostId};
 use base::rng::Rng;
-use cli::standby::narrow;
-use consensus::slot_map::Slots;
-use node::change_feed::wire::{
+use change_feed::wire::{
     FeedCursor, IncompleteReason, Section, SlotCursor, SlotProgress, SlotRole, StandbyReport,
 };
+use consensus::slot_map::Slots;
+use tools::standby::narrow;
 
 use super::{REPLY_TIMEOUT, Source};
 use crate::simulation::faults::up_to;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use base::io::simulated::START_UNIX_US;
 use base::resp::OwnedArgs;
-use node::change_feed::wire::{FeedCommand, SectionHeader};
-use node::clients::client::ClientFlags;
-use node::clients::{Client, ClientId};
-use node::config::Config;
-use node::core::{Core, Now};
-use node::dispatch::{Table, execute};
+use change_feed::wire::{FeedCommand, SectionHeader};
+use clients::client::ClientFlags;
+use clients::{Client, ClientId};
+use config::Config;
+use engine::core::{Core, Now};
+use engine::dispatch::{Table, execute};
 use storage::keyspace::{Sharding, audit};
 
 use super::contents::{Contents, read_list};
@@ -40,7 +40,11 @@ impl Mirror {
         let table = commands::table(&config).expect("no command is renamed");
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;
-        Mirror { core: Core::new(config, table.full_names(), NOW), client, table }
+        Mirror {
+            core: Core::new(config, table.full_names(), commands::PLUGINS, NOW),
+            client,
+            table,
+        }
     }
 
     pub fn contents(&self) -> Contents {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use base::io::simulated;
 use base::rng::Rng;
 use bytes::Bytes;
-use node::change_feed::wire::{FeedCursor, Section};
+use change_feed::wire::{FeedCursor, Section};
 
 use self::consumer::Consumer;
 use self::standby::Standby;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use base::io::simulated::{self, Crash, HostId};
 use base::rng::Rng;
 use base::slots::Slot;
+use change_feed::wire::{FeedCursor, SlotCursor, SlotRole};
 use consensus::slot_map::{RangeMap, Slots};
-use node::change_feed::wire::{FeedCursor, SlotCursor, SlotRole};
 use storage::keyspace::Sharding;
 
 use super::contents::Contents;

@@ -15,8 +15,8 @@ use base::io::simulated::disk::Volume;
 use base::io::simulated::net::{self, Defect, Link};
 use base::io::simulated::{self, Crash, HostId, Suspended};
 use base::rng::Rng;
+use clients::memory::counted_bytes;
 use cluster::ShardId;
-use node::memory::counted_bytes;
 
 pub use self::bit_flips::flip_bits;
 pub use self::kinds::Fault;
