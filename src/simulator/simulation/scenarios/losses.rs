@@ -4,6 +4,7 @@
 use base::io::simulated::disk::Volume;
 use base::io::simulated::{self, Crash, HostId};
 use cluster::PossibleLoss;
+use memchr::memmem;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
 use crate::simulation::losses::files_set_aside;
@@ -55,9 +56,11 @@ impl Scenario {
 
     /// Whether a node has set aside a file with this text, and without a later deletion.
     pub(super) fn has_set_aside(&self, node: HostId, text: &str) -> bool {
-        let has =
-            |file: &[u8], text: &str| file.windows(text.len()).any(|at| at == text.as_bytes());
-        files_set_aside(node).iter().any(|file| has(file, text) && !has(file, "UNLINK"))
+        files_set_aside(node).iter().any(|file| {
+            // An earlier UNLINK is a part of the clients' workload.
+            memmem::find(file, text.as_bytes())
+                .is_some_and(|at| memmem::find(&file[at..], b"UNLINK").is_none())
+        })
     }
 
     /// Moves the slot of `{b}` from node 0 to node 1, after the last snapshot. All nodes lose

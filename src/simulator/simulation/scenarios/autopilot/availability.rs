@@ -59,17 +59,22 @@ struct Trial {
 }
 
 impl Trial {
-    fn all() -> Vec<Trial> {
-        let is_full_length = std::env::var_os("FULL_LENGTH").is_some();
-        let (timeout, timeouts) =
-            if is_full_length { (ms(5000), (120, 12)) } else { (TIMEOUT, (24, 10)) };
+    fn new(deployment: Deployment, fault: Fault, flaps: bool) -> Trial {
+        if std::env::var_os("FULL_LENGTH").is_some() {
+            return Trial { deployment, fault, flaps, timeout: ms(5000), timeouts: (120, 12) };
+        }
 
+        // The latency of the slow disk is a share of the node timeout. A node that is slow only now
+        // and then counts as unsteady, but only waits of at least 500 ms count toward that.
+        let timeout = if fault == Fault::SlowDisk && flaps { 2 * TIMEOUT } else { TIMEOUT };
+        Trial { deployment, fault, flaps, timeout, timeouts: (24, 10) }
+    }
+
+    fn all() -> Vec<Trial> {
         let mut trials = Vec::new();
         for deployment in DEPLOYMENTS {
             for fault in FAULTS {
-                for flaps in [false, true] {
-                    trials.push(Trial { deployment, fault, flaps, timeout, timeouts });
-                }
+                trials.extend([false, true].map(|flaps| Trial::new(deployment, fault, flaps)));
             }
         }
         trials
