@@ -85,7 +85,7 @@ mod tests {
             Ok(())
         }
         fn flush(ctx: &mut Context<'_>) -> Result<(), Error> {
-            ctx.core.keyspace.flush(None, FreeMode::Now);
+            ctx.core.keyspace.bulk().flush(None, FreeMode::Now);
             Ok(())
         }
         const READ_KEY: &[KeySpec] = &[KeySpec::key(1, &[RO, ACCESS])];

@@ -45,13 +45,13 @@ impl Bench {
             .map(|request| Request::new(&self.core, self.table, request.args()))
             .inspect(|request| {
                 if let Some((_, key)) = &request.key {
-                    self.core.keyspace.prefetch_bucket(0, key);
+                    self.core.keyspace.db(0).prefetch_bucket(key);
                 }
             })
             .collect();
         for request in &prepared {
             if let Some((_, key)) = &request.key {
-                self.core.keyspace.prefetch_record(0, key);
+                self.core.keyspace.db(0).prefetch_record(key);
             }
         }
         for request in &prepared {

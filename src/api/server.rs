@@ -60,7 +60,7 @@ impl Server {
     /// freeing them would delay the exit.
     pub(crate) fn run_to_exit(mut self) -> io::Result<i32> {
         let result = self.node.run();
-        self.node.core.keyspace.leak_all();
+        self.node.core.keyspace.bulk().leak_all();
         result
     }
 

@@ -538,13 +538,13 @@ impl Client {
     pub fn watch(&mut self, keyspace: &mut Keyspace, key: &Key<'_>) {
         let watcher = WatcherId(self.id.0);
         // If EXEC fails anyway, there is no need to watch more keys.
-        if keyspace.is_watch_dirty(watcher) {
+        if keyspace.effects.watched.is_dirty(watcher) {
             return;
         }
 
-        let before = keyspace.watched_keys(watcher);
+        let before = keyspace.effects.watched.count(watcher);
         keyspace.watch(self.db, key, watcher);
-        if keyspace.watched_keys(watcher) > before {
+        if keyspace.effects.watched.count(watcher) > before {
             self.watched_bytes += WATCHED_KEY_BYTES + key.bytes().len();
         }
     }
@@ -562,7 +562,7 @@ impl Client {
     pub fn unwatch(&mut self, keyspace: &mut Keyspace) {
         self.watched_bytes = 0;
         self.watched_slot = None;
-        keyspace.unwatch_all(WatcherId(self.id.0));
+        keyspace.effects.watched.unwatch_all(WatcherId(self.id.0));
     }
 
     /// Returns the memory of the client in bytes: buffers, queued transaction, watched keys,

@@ -84,7 +84,7 @@ impl Clients {
             client.traffic.input_bytes,
             client.traffic.output_bytes,
             client.traffic.commands,
-            env.keyspace.watched_keys(WatcherId(client.id.0)),
+            env.keyspace.effects.watched.count(WatcherId(client.id.0)),
             client.capability_letters(),
         );
         line

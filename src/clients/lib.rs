@@ -197,7 +197,7 @@ impl Clients {
         let mut client = self.slots.try_remove(token)??;
         self.tokens.remove(&client.id);
         if let Some(Blocked::Waits(kept)) = &client.blocked {
-            keyspace.stop_waiting(WaiterId(client.id.0));
+            keyspace.effects.waiting.stop(WaiterId(client.id.0));
             self.remove_deadline(client.id, kept.alarm());
         }
 

@@ -205,7 +205,7 @@ fn reply_once_applied(ctx: &mut Context<'_>, change: ConfigChange, sets_password
 pub fn config_resetstat(ctx: &mut Context<'_>) -> Result<(), Error> {
     let core = &mut *ctx.core;
     core.stats.reset();
-    core.keyspace.reset_stats();
+    core.keyspace.effects.reset_stats();
     core.scripts.evicted = 0;
     core.memory.reset_stats();
     core.snapshots.reset_stats();

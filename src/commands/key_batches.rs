@@ -44,10 +44,10 @@ fn prefetch(ctx: &Context<'_>, batch: &[(usize, Key<'_>)]) {
         let keyspace = &ctx.core.keyspace;
         let db = ctx.client.db;
         for (_, key) in batch.iter() {
-            keyspace.prefetch_bucket(db, key);
+            keyspace.db(db).prefetch_bucket(key);
         }
         for (_, key) in batch.iter() {
-            keyspace.prefetch_record(db, key);
+            keyspace.db(db).prefetch_record(key);
         }
     }
 }

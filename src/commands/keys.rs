@@ -53,7 +53,7 @@ pub(super) fn exists(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// TOUCH key [key …]
 pub(super) fn touch(ctx: &mut Context<'_>) -> Result<(), Error> {
     // TOUCH updates the access time even after CLIENT NO-TOUCH.
-    ctx.core.keyspace.set_touching(true);
+    ctx.core.keyspace.access.set_touching(true);
     count_found(ctx, Lookup::empty());
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) fn object_encoding(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT FREQ key
 pub(super) fn object_freq(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = with_record(ctx, |core, record| i64::from(core.keyspace.frequency(record)));
+    let found = with_record(ctx, |core, record| i64::from(core.keyspace.access.frequency(record)));
     if found.is_some() && !tracks_frequency(ctx) {
         return Err(Error::err(
             "An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
@@ -39,7 +39,7 @@ pub(super) fn object_freq(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// OBJECT IDLETIME key
 pub(super) fn object_idletime(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let found = with_record(ctx, |core, record| core.keyspace.idle_ms(record) as i64 / 1000);
+    let found = with_record(ctx, |core, record| core.keyspace.access.idle_ms(record) as i64 / 1000);
     if found.is_some() && tracks_frequency(ctx) {
         return Err(Error::err(
             "An LFU maxmemory policy is selected, idle time not tracked. Please note that when \

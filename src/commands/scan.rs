@@ -38,9 +38,9 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     };
 
-    match keyspace.slot_of_pattern(db, pattern) {
-        Some(slot) => keyspace.iter_slot(db, slot).for_each(visit),
-        None => keyspace.iter(db).for_each(visit),
+    match keyspace.db(db).slot_of_pattern(pattern) {
+        Some(slot) => keyspace.db(db).iter_slot(slot).for_each(visit),
+        None => keyspace.db(db).iter().for_each(visit),
     }
     reply.end(array, found);
     remove_expired(ctx, &expired);
@@ -248,9 +248,9 @@ pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
     let mut found = ScanMatches::default();
     let visit = |record: &_| found.add(keyspace, &options, record);
-    let next = match keyspace.slot_of_pattern(ctx.client.db, options.pattern) {
-        Some(slot) => keyspace.scan_slot(ctx.client.db, slot, cursor, options.count, visit),
-        None => keyspace.scan(ctx.client.db, cursor, options.count, visit),
+    let next = match keyspace.db(ctx.client.db).slot_of_pattern(options.pattern) {
+        Some(slot) => keyspace.db(ctx.client.db).scan_slot(slot, cursor, options.count, visit),
+        None => keyspace.db(ctx.client.db).scan(cursor, options.count, visit),
     };
     found.reply(ctx, itoa::Buffer::new().format(next));
     Ok(())

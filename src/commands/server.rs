@@ -90,7 +90,7 @@ fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: FreeMode) {
     let slots = only.map(|slot| [slot].into_iter().collect());
     change_feed::lineage::before_flush(ctx.core, slots.as_ref());
 
-    ctx.core.keyspace.dirty += ctx.core.keyspace.flush(db, free) as u64;
+    ctx.core.keyspace.dirty += ctx.core.keyspace.bulk().flush(db, free) as u64;
     ctx.propagate_anyway();
 }
 
@@ -191,7 +191,7 @@ pub fn swapdb(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::DbIndexOutOfRange);
     };
 
-    ctx.core.keyspace.swap(first, second);
+    ctx.core.keyspace.bulk().swap(first, second);
     ctx.core.keyspace.dirty += 1;
     ctx.client.reply.ok();
     Ok(())

@@ -117,7 +117,7 @@ pub(super) fn srem(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
         }
         if set.has_expiries() {
-            ctx.core.keyspace.note_fields(db, &key);
+            ctx.core.keyspace.reindex(db, &key);
         }
     }
 
@@ -170,7 +170,7 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
 
     let is_empty = source.is_empty();
     if expiry.is_some() {
-        keyspace.note_fields(db, &from);
+        keyspace.reindex(db, &from);
     }
     keyspace.report_edit(db, &from, Some((EventClass::SET, "srem")), 1);
     if is_empty {
@@ -188,7 +188,7 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
     {
         if expiry.is_some() {
             set.set_expiry(member, expiry);
-            keyspace.note_fields(db, &to);
+            keyspace.reindex(db, &to);
         }
         keyspace.report_edit(db, &to, Some((EventClass::SET, "sadd")), 1);
     }
@@ -329,7 +329,7 @@ fn pop_unexpired(ctx: &mut Context<'_>, count: Option<usize>) -> Result<(), Erro
 
     if !taken.is_empty() {
         let is_empty = set.is_empty();
-        keyspace.note_fields(db, &key);
+        keyspace.reindex(db, &key);
         popped(ctx, &key, taken.len());
         propagate_removals(ctx, &key, &taken);
         if is_empty {

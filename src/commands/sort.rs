@@ -191,7 +191,7 @@ impl<'a> Pattern<'a> {
     /// replica that runs the same SORT would then still find the field, and store its value.
     fn expire_fields(self, keyspace: &mut Keyspace, db: usize, elements: &Elements) {
         let Pattern::Key { prefix, suffix, field: Some(field) } = self else { return };
-        if keyspace.field_expiring_len(db) == 0 {
+        if keyspace.db(db).field_expiring_len() == 0 {
             return;
         }
         for item in &elements.items {

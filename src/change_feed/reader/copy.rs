@@ -98,8 +98,8 @@ fn first_step(core: &Core, slots: &Slots) -> Slots {
     for slot in to_set(slots).iter() {
         let mut slot_bytes = 0;
         for &db in &dbs {
-            if let count @ 1.. = keyspace.count_in_slot(db, slot)
-                && let Some(sample) = keyspace.iter_slot(db, slot).next()
+            if let count @ 1.. = keyspace.db(db).count_in_slot(slot)
+                && let Some(sample) = keyspace.db(db).iter_slot(slot).next()
             {
                 slot_bytes += count * sample.total_bytes();
             }
@@ -168,8 +168,9 @@ fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
         return None;
     }
 
-    let is_between_units =
-        core.has_consistent_data() && !core.log.has_effects() && !core.keyspace.has_deletions();
+    let is_between_units = core.has_consistent_data()
+        && !core.log.has_effects()
+        && !core.keyspace.effects.deletions.has_pending();
     let is_free = core.snapshots.is_idle()
         && !core.keyspace.is_in_snapshot()
         && !core.snapshots.is_reserved(core.now.seconds());

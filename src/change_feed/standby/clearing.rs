@@ -87,8 +87,8 @@ impl ClearingJob {
     /// Removes a batch of keys of one slot, and returns their names.
     fn remove_from_slot(&mut self, keyspace: &mut Keyspace) -> Vec<Box<[u8]>> {
         while let Some(slot) = self.slot_set.next_from(self.slot) {
-            if keyspace.count_in_slot(self.db, slot) > 0 {
-                let (names, cursor) = keyspace.trim(self.db, slot, self.cursor);
+            if keyspace.db(self.db).count_in_slot(slot) > 0 {
+                let (names, cursor) = keyspace.bulk().trim(self.db, slot, self.cursor);
                 self.cursor = cursor;
                 return names;
             }
@@ -103,7 +103,7 @@ impl ClearingJob {
     /// Like [`ClearingJob::remove_from_slot`], for a keyspace that has no table per slot.
     fn remove_by_scan(&mut self, keyspace: &mut Keyspace) -> Vec<Box<[u8]>> {
         let mut names: Vec<Box<[u8]>> = Vec::new();
-        self.cursor = keyspace.scan(self.db, self.cursor, KEYS_PER_STEP, |record| {
+        self.cursor = keyspace.db(self.db).scan(self.cursor, KEYS_PER_STEP, |record| {
             if self.slot_set.contains(self.sharding.slot_of(self.db, record.key())) {
                 names.push(record.key().into());
             }

@@ -61,7 +61,7 @@ impl Memory {
 
         let used = counted_bytes(keyspace, uncounted_bytes);
         let mut outcome = keyspace.eviction().run(&settings, used, clock::monotonic_us);
-        if outcome == EvictionOutcome::StillRunning && keyspace.has_indexes() {
+        if outcome == EvictionOutcome::StillRunning && keyspace.effects.journal.has_indexes() {
             outcome = evict_indexed_keys(&settings, keyspace, uncounted_bytes, index);
         }
 
@@ -172,7 +172,7 @@ pub fn counted_bytes(keyspace: &Keyspace, uncounted_bytes: usize) -> usize {
     if base::io::simulated::is_active() {
         // A handler may ask how much room there is.
         let _scope = storage::keyspace::audit::AuditScope::unlimited();
-        let records = (0..keyspace.databases()).flat_map(|db| keyspace.iter(db));
+        let records = (0..keyspace.databases()).flat_map(|db| keyspace.db(db).iter());
         return records.map(|record| record.total_bytes()).sum();
     }
     alloc::used_memory().saturating_sub(uncounted_bytes)

@@ -121,15 +121,15 @@ impl Memory {
         let last = self.dbs.take();
         let filled = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0);
         let dbs = filled.map(|db| {
-            let entries = keyspace.dbsize(db) + keyspace.expires_len(db);
-            if keyspace.has_many_tables()
+            let entries = keyspace.dbsize(db) + keyspace.db(db).expires_len();
+            if keyspace.is_cluster()
                 && let Ok(at) = last.binary_search_by_key(&db, |overhead| overhead.db)
                 && last[at].entries.abs_diff(entries) < entries / RECOUNT_DIVISOR
             {
                 return last[at];
             }
 
-            let [keys_table_bytes, expires_table_bytes] = keyspace.table_bytes(db);
+            let [keys_table_bytes, expires_table_bytes] = keyspace.db(db).table_bytes();
             DbOverhead { db, keys_table_bytes, expires_table_bytes, entries }
         });
 
@@ -142,7 +142,7 @@ impl Memory {
     pub fn log_dbs(&self, keyspace: &Keyspace) {
         for DbOverhead { db, keys_table_bytes, .. } in self.dbs(keyspace) {
             let keys = keyspace.dbsize(db);
-            let expires = keyspace.expires_len(db);
+            let expires = keyspace.db(db).expires_len();
             // Counting the real buckets would block the event loop, so this is an estimate.
             let slots = keys_table_bytes / BUCKET_BYTES * SLOTS_PER_BUCKET;
             log::debug!("DB {db}: {keys} keys ({expires} volatile) in {slots} slots HT.");

@@ -169,12 +169,12 @@ impl SlotUsage {
         let slot = Slot(at.slot);
         // Each slot gets a number of visits that is proportional to its number of keys.
         let total_keys = keyspace.total_keys().max(1);
-        let share = keyspace.count_in_slot(db, slot) as u64 * self.visits_max / total_keys;
+        let share = keyspace.db(db).count_in_slot(slot) as u64 * self.visits_max / total_keys;
         let wanted = share.max(SLOT_VISITS_MIN);
         let count = KEYS_PER_CHECK.min(wanted.saturating_sub(at.visits) as usize);
 
         let sum = &mut self.sums[usize::from(at.slot)];
-        let next = keyspace.scan_slots(db, (slot, at.cursor), slot, count, |record| {
+        let next = keyspace.db(db).scan_slots((slot, at.cursor), slot, count, |record| {
             let bytes = (record.total_bytes() + index_bytes(db, record.key())) as u64;
             at.visits += 1;
             sum.keys += 1;
@@ -196,7 +196,8 @@ impl SlotUsage {
         // Move on to the next slot with keys. Hidden slots, which belong to another shard, are
         // skipped.
         let is_used = |&number: &u16| {
-            keyspace.count_in_slot(db, Slot(number)) > 0 && !keyspace.is_hidden(Slot(number))
+            keyspace.db(db).count_in_slot(Slot(number)) > 0
+                && !keyspace.hidden.contains(Slot(number))
         };
         let (db, slot) = match (at.slot + 1..SLOTS as u16).find(is_used) {
             Some(slot) => (db, slot),
@@ -292,9 +293,9 @@ mod tests {
         }
         assert!(usage.total(|sum| sum.keys) < 500);
         let exact =
-            |slot| keyspace.iter_slot(0, slot).map(|it| it.total_bytes() as u64).sum::<u64>();
+            |slot| keyspace.db(0).iter_slot(slot).map(|it| it.total_bytes() as u64).sum::<u64>();
         let all: u64 = all_slots().map(exact).sum();
-        let estimate = |all| usage.slots(|slot| keyspace.count_in_slot(0, slot) as u64, all);
+        let estimate = |all| usage.slots(|slot| keyspace.db(0).count_in_slot(slot) as u64, all);
         assert_eq!(estimate(all).len(), slots.len());
         assert!(estimate(all).iter().all(|it| it.bytes.abs_diff(exact(it.slot)) <= it.bytes / 20));
         // The allocator shows big keys that the sample has missed.

@@ -49,7 +49,7 @@ impl BigKeySearch {
     pub fn step(&mut self, keyspace: &Keyspace, us: u64) {
         let slice = TimeSlice::begin(us);
         while self.db < keyspace.databases() {
-            self.cursor = keyspace.scan(self.db, self.cursor, KEYS_PER_CHECK, |record| {
+            self.cursor = keyspace.db(self.db).scan(self.cursor, KEYS_PER_CHECK, |record| {
                 self.seen += 1;
                 if !keyspace.is_expired(record) {
                     keep_biggest(&mut self.found, record);

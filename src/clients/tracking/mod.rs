@@ -222,7 +222,7 @@ impl Clients {
         }
         client.tracking_bytes = settings.heap_bytes();
         client.tracking = Some(Box::new(settings));
-        keyspace.set_listening(Listeners::TRACKING, true);
+        keyspace.effects.journal.set_listening(Listeners::TRACKING, true);
     }
 
     /// Turns tracking off (Redis: disableTracking). The keys that the client has read stay in the
@@ -246,7 +246,7 @@ impl Clients {
         }
         self.tracking.clients -= 1;
         client.tracking_bytes = 0;
-        keyspace.set_listening(Listeners::TRACKING, self.tracking.is_in_use());
+        keyspace.effects.journal.set_listening(Listeners::TRACKING, self.tracking.is_in_use());
     }
 
     /// Records that a client has read a key.

@@ -106,7 +106,7 @@ fn a_push_does_not_visit_all_blocked_clients() {
     for &id in &ids {
         node.send(id, "BLPOP k other k 0");
     }
-    assert_eq!(node.core.keyspace.awaited_keys(), (2, 0));
+    assert_eq!(node.core.keyspace.effects.waiting.keys(), (2, 0));
     let pusher = node.connect();
     for (n, &id) in ids.iter().enumerate() {
         node.send(pusher, &format!("RPUSH k {n}"));
@@ -114,7 +114,7 @@ fn a_push_does_not_visit_all_blocked_clients() {
         assert_eq!(node.core.tasks.len(), 1);
         assert!(matches!(node.core.tasks.pop(), Some(Task::Unblocked(served)) if served == id));
     }
-    assert_eq!(node.core.keyspace.awaited_keys(), (0, 0));
+    assert_eq!(node.core.keyspace.effects.waiting.keys(), (0, 0));
     assert_eq!(node.calls(b"blpop"), (CLIENTS as u64, 0, 0));
 }
 
@@ -166,7 +166,7 @@ fn a_client_that_will_be_closed_gets_no_element() {
     node.send(pusher, "RPUSH k a");
     assert_eq!((node.read(closing), node.read(served)), (String::new(), "*2 $1 k $1 a".into()));
     node.core.clients.remove(token, &mut node.core.keyspace).expect("the client was connected");
-    assert_eq!(node.core.keyspace.awaited_keys(), (0, 0));
+    assert_eq!(node.core.keyspace.effects.waiting.keys(), (0, 0));
     assert_eq!(node.core.clients.deadline_count(), 0);
 }
 

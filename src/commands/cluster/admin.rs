@@ -167,7 +167,7 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn check_movable_by_keys(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
     let mut unsharded = keyspace.sharded_databases()..keyspace.databases();
-    match unsharded.find(|&db| keyspace.count_in_slot(db, slot) > 0) {
+    match unsharded.find(|&db| keyspace.db(db).count_in_slot(slot) > 0) {
         Some(db) => Err(Error::err(format_args!(
             "Slot {} has the unsharded database {db}. Move it with CLUSTER MIGRATESLOTS",
             slot.0

@@ -42,7 +42,7 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
     let db = ctx.client.db;
     ctx.client.reply.array(count);
-    for record in keyspace.iter_slot(db, slot).take(count) {
+    for record in keyspace.db(db).iter_slot(slot).take(count) {
         ctx.client.reply.bulk(record.key());
     }
     Ok(())
@@ -57,8 +57,8 @@ fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let is_moving = states.is_in_move(slot) && states.state(slot).keys != KeyState::Kept;
     // A hidden slot is one whose stored keys clients cannot see. `Kept` means that another shard
     // owns the slot already, and this node only keeps its old copy.
-    let is_left_behind = keyspace.is_hidden(slot) && !is_moving;
-    Ok(if is_left_behind { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })
+    let is_left_behind = keyspace.hidden.contains(slot) && !is_moving;
+    Ok(if is_left_behind { 0 } else { keyspace.db(ctx.client.db).count_in_slot(slot) })
 }
 
 /// CLUSTER FLUSHSLOT slot [ASYNC | SYNC]
@@ -73,7 +73,7 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    ctx.core.keyspace.notify_slot_deletion(slot);
+    ctx.core.keyspace.bulk().notify_slot_deletion(slot);
     flush_slots(ctx, [slot], free);
     Ok(())
 }
@@ -106,7 +106,7 @@ fn flush_slots(ctx: &mut Context<'_>, slots: impl IntoIterator<Item = Slot>, fre
 
     let keyspace = &mut ctx.core.keyspace;
     for slot in slots.iter() {
-        keyspace.dirty += keyspace.flush_slot_everywhere(slot, free) as u64;
+        keyspace.dirty += keyspace.bulk().flush_slot_everywhere(slot, free) as u64;
     }
     ctx.propagate_nothing();
     ctx.client.reply.ok();

@@ -51,7 +51,7 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
             let range_end = end_of_range(cluster(ctx)?, position.0, last);
             let keyspace = &ctx.core.keyspace;
             let visit = |record: &_| found.add(keyspace, &options, record);
-            match keyspace.scan_slots(ctx.client.db, position, range_end, options.count, visit) {
+            match keyspace.db(ctx.client.db).scan_slots(position, range_end, options.count, visit) {
                 Some((slot, cursor)) => Some(format!("{fingerprint}-{{{}}}-{cursor}", tag(slot))),
                 None => (range_end < last).then(|| slot_cursor(Slot(range_end.0 + 1))),
             }
@@ -93,9 +93,9 @@ pub(crate) fn scan_in_proxy_mode(ctx: &mut Context<'_>, cursor: u64, options: &S
             let range_end = cluster.slots().last_stable(slot).min(last);
             let visit = |record: &_| found.add(keyspace, options, record);
             let next = if options.only_blessed {
-                keyspace.scan_blessed(db, (slot, position), range_end, options.count, visit)
+                keyspace.db(db).scan_blessed((slot, position), range_end, options.count, visit)
             } else {
-                keyspace.scan_slots(db, (slot, position), range_end, options.count, visit)
+                keyspace.db(db).scan_slots((slot, position), range_end, options.count, visit)
             };
             match next {
                 Some((slot, at)) => {

@@ -133,7 +133,7 @@ fn of_all(core: &Core) -> Digest {
     let keyspace = &core.keyspace;
     for db in (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0) {
         dataset_digest.mix(&(db as u32).to_be_bytes());
-        for record in keyspace.iter(db) {
+        for record in keyspace.db(db).iter() {
             let mut key_digest = Digest::default();
             key_digest.mix(record.key());
             key_digest.mix_value(record);

@@ -23,7 +23,7 @@ pub(super) fn object(ctx: &mut Context<'_>) -> Result<(), Error> {
         record.encoding().name(),
         serialized_length(record, options),
         record.lru(),
-        ctx.core.keyspace.idle_ms(record) / 1000,
+        ctx.core.keyspace.access.idle_ms(record) / 1000,
         quicklist_details(record)
     );
     ctx.client.reply.simple(&line);
@@ -131,7 +131,7 @@ pub(super) fn htstats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let db = existing.ok_or_else(|| Error::err("Out of range database"))?;
 
     let full = is_full(ctx);
-    let [keys, expires] = ctx.core.keyspace.table_stats(db);
+    let [keys, expires] = ctx.core.keyspace.db(db).table_stats();
     let text = format!(
         "[Dictionary HT]\n{}[Expires HT]\n{}",
         describe_tables(&keys, full),

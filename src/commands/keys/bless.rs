@@ -89,7 +89,7 @@ fn bless_scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let keyspace = &ctx.core.keyspace;
     let mut found = ScanMatches::default();
     let visit = |record: &_| found.add(keyspace, &options, record);
-    let next = keyspace.scan_blessed(ctx.client.db, start, last, options.count, visit);
+    let next = keyspace.db(ctx.client.db).scan_blessed(start, last, options.count, visit);
     let next = next.map_or(0, |(slot, position)| position * slots + u64::from(slot.0));
     found.reply(ctx, itoa::Buffer::new().format(next));
     Ok(())

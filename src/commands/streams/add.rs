@@ -359,7 +359,7 @@ pub(crate) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
                 // If XSETID has lowered the last ID, a replay would add the entry again.
                 let may_propagate =
                     (Id { ms: 0, seq: 1 }..=stream.counters().last_id).contains(&id);
-                keyspace.track_stream(db, &key);
+                keyspace.reindex(db, &key);
                 ids::reply_id(&mut ctx.client.reply, id);
                 if may_propagate {
                     ctx.core.keyspace.dirty += 1;
@@ -382,7 +382,7 @@ pub(crate) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     if message.is_some() {
-        keyspace.track_stream(db, &key);
+        keyspace.reindex(db, &key);
     }
 
     ids::reply_id(&mut ctx.client.reply, id);

@@ -113,7 +113,7 @@ pub(crate) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let old_records = stream.set_window(window, configured);
     keyspace.discard(Value::Stream(Box::new(old_records)));
-    keyspace.track_stream(db, &key);
+    keyspace.reindex(db, &key);
     keyspace.dirty += 1;
 
     // A replica may be configured with other defaults, so both values are propagated.
@@ -160,7 +160,7 @@ pub(crate) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     stream_mut(record)?.idempotency_mut(configured).record(message, id, now_ms + OLD_RECORD_MS);
-    keyspace.track_stream(db, &key);
+    keyspace.reindex(db, &key);
     keyspace.dirty += 1;
     ctx.client.reply.ok();
     Ok(())

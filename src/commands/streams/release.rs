@@ -99,7 +99,7 @@ pub(crate) fn xnack(ctx: &mut Context<'_>) -> Result<(), Error> {
     if released > 0 && group.has_claim_order() {
         keyspace.signal_ready(db, &key, ValueType::Stream);
     }
-    keyspace.track_stream(db, &key);
+    keyspace.reindex(db, &key);
     keyspace.dirty += released;
     ctx.client.reply.int(released as i64);
     Ok(())

@@ -187,7 +187,10 @@ impl Core {
     pub fn update_indexes(&mut self, running: Option<&mut Client>) {
         indexes::follow_shared_items(self);
         let has_indexes = !self.indexes.is_empty();
-        self.keyspace.set_listening(storage::keyspace::Listeners::INDEXES, has_indexes);
+        self.keyspace
+            .effects
+            .journal
+            .set_listening(storage::keyspace::Listeners::INDEXES, has_indexes);
         self.announce_changes(running);
     }
 
@@ -195,7 +198,8 @@ impl Core {
     /// and keyspace events. `running` is the client whose command is running or about to run.
     #[inline]
     pub fn announce_changes(&mut self, running: Option<&mut Client>) {
-        if self.keyspace.has_changes() || self.keyspace.has_events() {
+        if self.keyspace.effects.journal.has_pending() || self.keyspace.effects.events.has_pending()
+        {
             self.announce_changes_now(running);
         }
     }
@@ -203,7 +207,7 @@ impl Core {
     #[cold]
     fn announce_changes_now(&mut self, running: Option<&mut Client>) {
         self.indexes.follow(&mut self.keyspace, &self.config);
-        let changes = self.keyspace.take_changes();
+        let changes = self.keyspace.effects.journal.take();
         let mut events = self.keyspace.take_events();
 
         let is_primary = !self.is_replica();
@@ -221,8 +225,11 @@ impl Core {
         let events = KeyspaceEvents { list: &events, turn, is_primary };
         self.with_clients(|clients, env| clients.announce_changes(env, running, &changes, events));
 
-        self.keyspace.recycle_changes(changes);
-        self.keyspace.set_listening(Listeners::TRACKING, self.clients.tracking().is_in_use());
+        self.keyspace.effects.journal.recycle(changes);
+        self.keyspace
+            .effects
+            .journal
+            .set_listening(Listeners::TRACKING, self.clients.tracking().is_in_use());
     }
 
     /// Call this at the end of an event-loop iteration. Sends the notifications for changes made

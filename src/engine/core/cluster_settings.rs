@@ -345,7 +345,7 @@ impl Core {
     /// Logs what `propagate` adds as a unit of its own. It must not change any keys.
     pub fn log_entries(&mut self, propagate: fn(&mut Core)) {
         let start = self.log.end();
-        let is_quiet = !self.log.has_effects() && !self.keyspace.has_deletions();
+        let is_quiet = !self.log.has_effects() && !self.keyspace.effects.deletions.has_pending();
 
         propagate(self);
         if self.log.has_effects() && self.commit_effects(true) && is_quiet {
@@ -406,7 +406,7 @@ impl Core {
         let free = FreeMode::lazily_if(self.config.lazyfree_lazy_server_del);
         self.run_own_unit("slot-del", None, |core| {
             core.notify_plugins(EngineEvent::LeavingShard);
-            core.keyspace.flush_slot_everywhere(slot, free)
+            core.keyspace.bulk().flush_slot_everywhere(slot, free)
         });
     }
 

@@ -11,7 +11,7 @@ use clients::memory::eviction_policies;
 use clients::pause::PauseMode;
 use persistence::snapshot::section::Sections;
 use persistence::snapshot::{SnapshotEnv, Snapshots};
-use storage::keyspace::expiry::ExpireEffort;
+use storage::keyspace::expiry::{self, ExpireEffort};
 use storage::keyspace::{FreeMode, LazyFree, LfuSettings};
 
 use super::Core;
@@ -42,16 +42,16 @@ impl Core {
         let config = &self.config;
         let lfu =
             LfuSettings { log_factor: config.lfu_log_factor, decay_minutes: config.lfu_decay_time };
-        self.keyspace.set_eviction_policies(eviction_policies(config), lfu);
-        self.keyspace.set_events(config.notify_keyspace_events);
-        self.keyspace.set_lazy_free(LazyFree {
+        self.keyspace.access.configure(eviction_policies(config), lfu);
+        self.keyspace.effects.events.set_classes(config.notify_keyspace_events);
+        self.keyspace.effects.lazy = LazyFree {
             expire: FreeMode::lazily_if(config.lazyfree_lazy_expire),
             eviction: FreeMode::lazily_if(config.lazyfree_lazy_eviction),
             server_del: FreeMode::lazily_if(config.lazyfree_lazy_server_del),
-        });
+        };
 
         let monitored = config.latency_monitor_threshold > 0;
-        self.keyspace.time_removals(monitored.then_some(clock::monotonic_us));
+        self.keyspace.effects.removals.set_clock(monitored.then_some(clock::monotonic_us));
 
         self.update_expire_mode();
         self.update_gates();
@@ -86,7 +86,13 @@ impl Core {
             self.run_own_unit("expire-cycle", None, |core| {
                 let hz = core.hz();
                 let index = &mut core.indexes.follower(&core.config);
-                core.keyspace.expire_cycle(effort, hz, clock::monotonic_us, index)
+                core.active_expiry.begin_cycle(
+                    &mut core.keyspace,
+                    effort,
+                    hz,
+                    clock::monotonic_us,
+                    index,
+                )
             });
         }
     }
@@ -94,10 +100,10 @@ impl Core {
     /// Spends a short time slice removing expired idempotency IDs from streams. XADD also removes
     /// some, so that a busy stream does not depend on the cron.
     pub fn expire_idempotent_ids(&mut self) {
-        if self.debug.active_expire && self.keyspace.has_idempotent_streams() {
+        if self.debug.active_expire && self.keyspace.dbs().has_idempotent_streams() {
             let slice = TimeSlice::begin(2 * EXPIRE_SLICE_US);
             self.keyspace.set_now(self.now.unix_ms());
-            self.keyspace.expire_idempotent_ids(|| slice.is_over());
+            expiry::expire_idempotent_ids(&mut self.keyspace, || slice.is_over());
         }
     }
 
@@ -105,7 +111,7 @@ impl Core {
     /// cannot be deleted during a pause, and must not keep the event loop spinning.
     #[inline]
     pub fn is_expiring(&self) -> bool {
-        self.keyspace.has_expiry_work()
+        self.active_expiry.has_work(&self.keyspace)
             && self.expires_actively()
             && !self.snapshots.is_loading_any()
     }
@@ -122,13 +128,18 @@ impl Core {
     #[inline]
     pub fn expire_between_turns(&mut self) {
         let effort = ExpireEffort::new(self.config.active_expire_effort as u8);
-        if self.keyspace.is_expiry_behind(effort) && self.expires_actively() {
+        if self.active_expiry.is_behind(&self.keyspace, effort) && self.expires_actively() {
             self.run_own_unit("expire-cycle", None, |core| {
                 let index = &mut core.indexes.follower(&core.config);
-                core.keyspace.expire_between_turns(effort, clock::monotonic_us, index)
+                core.active_expiry.continue_cycle(
+                    &mut core.keyspace,
+                    effort,
+                    clock::monotonic_us,
+                    index,
+                )
             });
         }
-        if self.keyspace.has_local_keys() {
+        if self.keyspace.effects.local.is_in_use() {
             self.expire_local_keys();
         }
     }
@@ -136,11 +147,11 @@ impl Core {
     /// Expires keys that clients have written while this node was a replica.
     #[cold]
     fn expire_local_keys(&mut self) {
-        let written = self.keyspace.schedule_local_keys();
+        let written = expiry::schedule_local_keys(&mut self.keyspace);
         if self.expires_actively() && !self.snapshots.is_loading_any() {
             self.run_own_unit("expire-cycle", None, |core| {
                 let index = &mut core.indexes.follower(&core.config);
-                core.keyspace.expire_local_keys(written, clock::monotonic_us, index)
+                expiry::expire_local_keys(&mut core.keyspace, written, clock::monotonic_us, index)
             });
         }
     }
@@ -151,7 +162,7 @@ impl Core {
     #[inline]
     pub fn sample_removals(&mut self) {
         if self.config.latency_monitor_threshold > 0 {
-            let slowest = self.keyspace.take_slowest_removals();
+            let slowest = self.keyspace.effects.removals.take_slowest();
             self.stats.latency_event(
                 &self.config,
                 self.now,

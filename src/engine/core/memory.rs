@@ -156,8 +156,8 @@ impl Core {
     pub(crate) fn room_bytes(&self, counts_keys: bool) -> usize {
         // Memory that the background thread is about to free already counts as free. Flushed keys
         // have no known size, so they are assumed to be all that the node was allowed to hold.
-        let is_flushing = self.keyspace.is_freeing_flushed_keys();
-        let pending = self.keyspace.pending_free_bytes();
+        let is_flushing = self.keyspace.effects.bin.has_pending_tables();
+        let pending = self.keyspace.effects.bin.pending_bytes();
         let limits = self.memory.limits();
         let process_room = match limits.script_bytes {
             0 => usize::MAX,

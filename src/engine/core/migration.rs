@@ -179,7 +179,7 @@ impl Core {
         let Some(cluster) = &self.cluster else { return };
         let follows = cluster.me().is_replica() && !cluster.slot_states().imports().is_empty();
         self.keyspace.set_hidden(cluster.slot_states().hidden_slots());
-        if self.keyspace.hidden_keys() > 0 {
+        if self.keyspace.dbs().hidden_keys() > 0 {
             self.migration.slots.look_for_stale_keys();
         }
         if follows {

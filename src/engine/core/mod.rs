@@ -56,6 +56,7 @@ use persistence::replication::Replication;
 use persistence::snapshot::Snapshots;
 use proxy::Proxy;
 use scripting::Scripts;
+use storage::keyspace::expiry::ActiveExpiry;
 use storage::keyspace::{Keyspace, Sharding};
 use storage::log::Log;
 pub use tasks::Task;
@@ -81,6 +82,7 @@ pub struct Core {
 
     // ---- data and its files
     pub keyspace: Keyspace,
+    active_expiry: ActiveExpiry,
     pub scripts: Scripts,
     pub indexes: DerivedIndexes,
     pub snapshots: Snapshots,
@@ -210,6 +212,7 @@ impl Core {
             log: Log::new(keyspace.sharding()),
             plugins: Plugins::new(plugins),
             keyspace,
+            active_expiry: ActiveExpiry::default(),
             cluster: None,
             autopilot: None,
             group: group::Group::default(),

@@ -15,13 +15,13 @@ pub(super) fn set_consumer(
     follows: bool,
 ) {
     log.set_consumer(follower, follows);
-    keyspace.set_collect_deletions(log.is_wanted());
+    keyspace.effects.deletions.enabled = log.is_wanted();
 }
 
 /// Logs what the keyspace has removed since the last call.
 #[cold]
 pub(super) fn log_deletions(log: &mut Log, keyspace: &mut Keyspace, durability: &mut Durability) {
-    for deletion in keyspace.take_deletions() {
+    for deletion in keyspace.effects.deletions.take() {
         log_deletion(log, keyspace, durability, &deletion);
     }
 }

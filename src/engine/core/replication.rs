@@ -85,7 +85,7 @@ impl Core {
     /// Adapts the log, the expiry and the gates to the role.
     pub fn apply_role(&mut self) {
         self.log.set_mirroring(self.is_replica());
-        self.keyspace.set_collect_deletions(self.log.is_wanted());
+        self.keyspace.effects.deletions.enabled = self.log.is_wanted();
         self.update_expire_mode();
         self.update_gates();
     }

@@ -117,7 +117,7 @@ fn measure(core: &mut Core, age_ms: u64, is_urgent: bool) -> Option<SlotMeasurem
     let slots = usage.slots(|slot| core.keyspace.keys_in_slot(slot) as u64, core.keyspace_bytes());
     // Leave out hidden slots, whose keys are on this node but belong to another shard. Their owner
     // counts them.
-    let served = slots.iter().filter(|usage| !core.keyspace.is_hidden(usage.slot));
+    let served = slots.iter().filter(|usage| !core.keyspace.hidden.contains(usage.slot));
     let key_bytes = served.map(|usage| usage.bytes).sum();
 
     let printable_key = |(name, value): (&[u8], u64)| {

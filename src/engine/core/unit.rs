@@ -133,7 +133,7 @@ impl Core {
     #[inline(always)] // every request runs this
     pub fn end_unit(&mut self, client: Option<&mut Client>) {
         let is_logged = self.log.is_wanted()
-            && (self.log.has_effects() || self.keyspace.has_deletions())
+            && (self.log.has_effects() || self.keyspace.effects.deletions.has_pending())
             && self.commit_effects(true);
         if let Some(client) = client {
             client.give_pushes();
@@ -161,7 +161,7 @@ impl Core {
     /// since the last call.
     #[inline]
     pub fn propagate_deletions(&mut self) {
-        if self.keyspace.has_deletions() {
+        if self.keyspace.effects.deletions.has_pending() {
             propagation::log_deletions(&mut self.log, &mut self.keyspace, &mut self.durability);
         }
     }

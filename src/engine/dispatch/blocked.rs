@@ -88,7 +88,12 @@ impl Context<'_> {
     ) {
         debug_assert!(self.may_block() && self.client.blocked.is_none());
         let names = self.args.iter_from(keys.start).take(keys.len());
-        self.core.keyspace.wait(waiter(self.client), self.client.db, names, wait_for);
+        self.core.keyspace.effects.waiting.wait(
+            waiter(self.client),
+            self.client.db,
+            names,
+            wait_for,
+        );
         self.keep(args, deadline, Awaited::Keys);
     }
 
@@ -253,7 +258,7 @@ pub enum WaitEnd<'a> {
 /// became ready. The clients of a key are served in the order in which they began to wait. If these
 /// commands make more keys ready, those keys are served too.
 pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
-    while let Some((ready, mut serving)) = core.keyspace.take_ready_key() {
+    while let Some((ready, mut serving)) = core.keyspace.effects.waiting.take_ready() {
         while let Some(WaiterId(id)) = core.keyspace.next_waiter(&ready, &mut serving) {
             wake(core, table, ClientId(id));
         }
@@ -265,7 +270,7 @@ pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
 fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<BlockedCommand>> {
     match core.clients.set_blocked(client, None) {
         Some(Blocked::Waits(kept)) => {
-            core.keyspace.stop_waiting(waiter(client));
+            core.keyspace.effects.waiting.stop(waiter(client));
             core.clients.remove_deadline(client.id, kept.alarm());
             Some(kept)
         }

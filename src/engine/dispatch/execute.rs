@@ -581,7 +581,7 @@ pub(super) fn run(
 /// because it decides when they are deleted.
 #[inline(never)]
 fn begin_own_lookups(core: &mut Core, client: &Client) {
-    core.keyspace.set_touching(!client.is(ClientFlags::NO_TOUCH));
+    core.keyspace.access.set_touching(!client.is(ClientFlags::NO_TOUCH));
     let is_source =
         client.is(ClientFlags::IMPORT_SOURCE) && core.keyspace.expire_mode() == ExpireMode::Import;
     if is_source || client.is(ClientFlags::IMPORTER) {
@@ -593,7 +593,7 @@ fn begin_own_lookups(core: &mut Core, client: &Client) {
 /// writes from ordinary clients would be refused.
 #[inline(never)]
 fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
-    core.keyspace.set_touching(true);
+    core.keyspace.access.set_touching(true);
     let is_importer = client.is(ClientFlags::IMPORTER);
     if core.config.import_mode || is_importer {
         core.update_expire_mode();

@@ -85,7 +85,7 @@ pub(super) fn note(
     request: &Request<'_>,
     changed: bool,
 ) {
-    let deleted = core.keyspace.has_deletions();
+    let deleted = core.keyspace.effects.deletions.has_pending();
     core.propagate_deletions();
 
     let replaced = std::mem::take(&mut unit.replaced);

@@ -131,7 +131,7 @@ fn check_slot(incomplete: &IncompleteSlots<'_>, slot: Slot) -> Result<(), Error>
 }
 
 fn check_all_slots(core: &Core, incomplete: &IncompleteSlots<'_>) -> Result<(), Error> {
-    let is_visible = |slot| !core.keyspace.is_hidden(Slot(slot));
+    let is_visible = |slot| !core.keyspace.hidden.contains(Slot(slot));
     for (span, _) in incomplete.slots.iter() {
         if (span.first()..=span.last()).any(is_visible) {
             return Err(Error::Custom(INCOMPLETE.into()));

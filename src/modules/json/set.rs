@@ -85,7 +85,7 @@ pub struct Editor {
 
 impl Editor {
     pub fn new(ctx: &Context<'_>, room_bytes: usize) -> Editor {
-        let has_indexes = ctx.core.keyspace.has_indexes();
+        let has_indexes = ctx.core.keyspace.effects.journal.has_indexes();
         Editor { room_bytes, has_indexes, changed_paths: Vec::new() }
     }
 

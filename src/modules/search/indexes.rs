@@ -448,7 +448,7 @@ impl Indexes {
         }
 
         let defer_from = budget.limit.spent().saturating_add(IMMEDIATE_UNITS);
-        backfill.cursor = keyspace.scan_stored(db, backfill.cursor, |record| {
+        backfill.cursor = keyspace.db(db).scan_stored(backfill.cursor, |record| {
             backfill.visited += 1;
             for serial in by_prefix.of_key(db, record.key()) {
                 if backfill.members.contains(&serial) {

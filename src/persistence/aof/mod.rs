@@ -148,7 +148,7 @@ impl AofEnv<'_> {
     /// Starts or stops keeping the log for the AOF or a backup.
     fn follow_log(&mut self, consumer: LogConsumer, follows: bool) {
         self.log.set_consumer(consumer, follows);
-        self.keyspace.set_collect_deletions(self.log.is_wanted());
+        self.keyspace.effects.deletions.enabled = self.log.is_wanted();
     }
 }
 

@@ -15,7 +15,7 @@ use base::limits::SYNC_FILE_BYTES_MAX;
 use base::text::strerror;
 use bytes::Bytes;
 use config::ReplDisklessLoad;
-use storage::keyspace::{DetachedDatabases, FreeMode};
+use storage::keyspace::{Databases, FreeMode};
 use storage::log::{LogPosition, ReplicationHistory};
 use storage::rdb::reader::HEADER_BYTES;
 
@@ -61,20 +61,20 @@ enum SyncStage {
 
 /// Keys and sections that are loaded alongside the node's current ones.
 struct DataSet {
-    databases: DetachedDatabases,
+    databases: Databases,
     sections: Vec<Box<dyn SnapshotSection>>,
 }
 
 impl DataSet {
     fn new_empty(env: &mut ReplicationEnv<'_>) -> DataSet {
-        let databases = env.keyspace.new_databases();
+        let databases = env.keyspace.dbs().new_alike();
         let current = env.sections.with_libraries(env.scripts);
         DataSet { databases, sections: current.map(|section| section.new_empty()).into() }
     }
 
     /// Swaps this data set with the one that the node is using. A second call undoes the swap.
     fn exchange(&mut self, env: &mut ReplicationEnv<'_>) {
-        env.keyspace.exchange(&mut self.databases);
+        env.keyspace.bulk().exchange(&mut self.databases);
         let current = env.sections.with_libraries(env.scripts);
         for (section, other) in current.into_iter().zip(&mut self.sections) {
             section.exchange(&mut **other);
@@ -475,7 +475,7 @@ impl Replication {
 
         if let Some(DataSet { databases, sections }) = new_data.map(|data| *data) {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
-            env.keyspace.replace_all(databases);
+            env.keyspace.bulk().replace_all(databases);
             let current = env.sections.with_libraries(env.scripts);
             for (section, loaded) in current.into_iter().zip(sections) {
                 section.replace(loaded);
@@ -514,7 +514,7 @@ impl Replication {
         env.end_load();
         match new_data {
             Some(data) => {
-                env.keyspace.discard_databases(data.databases, FreeMode::Lazily);
+                env.keyspace.effects.bin.discard_databases(data.databases, FreeMode::Lazily);
                 log::info!("MASTER <-> REPLICA sync: Discarding temporary DB in background");
             }
             None => self.remove_data(env),

@@ -126,7 +126,7 @@ impl ReplicationEnv<'_> {
     /// Starts or stops keeping the log for replicas.
     fn keep_backlog(&mut self, keeps: bool) {
         self.log.set_consumer(LogConsumer::Replicas, keeps);
-        self.keyspace.set_collect_deletions(self.log.is_wanted());
+        self.keyspace.effects.deletions.enabled = self.log.is_wanted();
     }
 
     /// Appends a command that only replicas get, and that changes no keys.

@@ -505,7 +505,7 @@ fn load_key(
     if replaces {
         keyspace.remove(db, &key, FreeMode::Now);
     }
-    let lru = keyspace.lru_of(db, entry.idle_seconds, entry.frequency);
+    let lru = keyspace.access.of_loaded(db, entry.idle_seconds, entry.frequency);
     if !keyspace.load(db, &key, entry.value, entry.expire_at, lru) {
         return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
     }
@@ -618,7 +618,7 @@ mod tests {
         let mut bench = Bench::new(Config::default(), NOW_MS);
         load(&mut bench, PLAIN).unwrap();
         assert_eq!((bench.keyspace.dbsize(0), bench.keyspace.dbsize(7)), (12, 1));
-        assert_eq!(bench.keyspace.expires_len(0), 1);
+        assert_eq!(bench.keyspace.db(0).expires_len(), 1);
         assert_eq!(bench.keyspace.dirty, 0);
         assert_eq!(bench.snapshots.stats().load.keys_loaded, 13);
         assert_eq!(bench.scripts.stats().libraries, 1);
@@ -643,11 +643,11 @@ mod tests {
         let mut counting = Bench::new(Config::default(), NOW_MS);
         let config = Config::default().set("maxmemory-policy", "allkeys-lfu").unwrap();
         let policies = clients::memory::eviction_policies(&config);
-        counting.keyspace.set_eviction_policies(policies, LfuSettings::default());
+        counting.keyspace.access.configure(policies, LfuSettings::default());
         load(&mut counting, LFU).unwrap();
         let frequency = |bench: &Bench, key: &[u8]| {
             let key = bench.keyspace.key(key);
-            bench.keyspace.peek(0, &key).map(|record| bench.keyspace.frequency(record))
+            bench.keyspace.peek(0, &key).map(|record| bench.keyspace.access.frequency(record))
         };
         assert!(frequency(&counting, b"plain") > Some(5));
         assert_eq!(frequency(&counting, b"empty"), Some(5));
@@ -655,7 +655,7 @@ mod tests {
         load(&mut timing, LRU).unwrap();
         let key = timing.keyspace.key(b"plain");
         let record = timing.keyspace.peek(0, &key).unwrap();
-        assert!(timing.keyspace.idle_ms(record) < 60_000);
+        assert!(timing.keyspace.access.idle_ms(record) < 60_000);
     }
 
     #[test]

@@ -207,7 +207,7 @@ impl SnapshotEnv<'_> {
 
     /// Deletes everything that a snapshot would contain, without logging the deletion.
     pub fn clear(mut self, free: FreeMode) {
-        self.keyspace.flush(None, free);
+        self.keyspace.bulk().flush(None, free);
         for section in self.all_sections() {
             section.clear();
         }

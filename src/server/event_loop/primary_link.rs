@@ -299,7 +299,7 @@ impl EventLoop {
         core.log.set_applying(false);
 
         // Unblocked clients will read this change before the batch ends.
-        if core.keyspace.has_ready_keys() && core.quorum().is_required() {
+        if core.keyspace.effects.waiting.has_ready() && core.quorum().is_required() {
             core.durability.note_own_change();
         }
     }

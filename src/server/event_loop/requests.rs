@@ -344,7 +344,7 @@ impl EventLoop {
         core: &mut Core,
         client: Box<Client>,
     ) -> Option<Box<Client>> {
-        let is_idle = core.tasks.is_empty() && !core.keyspace.has_ready_keys();
+        let is_idle = core.tasks.is_empty() && !core.keyspace.effects.waiting.has_ready();
         if is_idle && !client.is(ClientFlags::CLOSE_ASAP) {
             return Some(client);
         }
@@ -438,16 +438,16 @@ impl EventLoop {
 
         // With many hash tables, the table itself is probably not in the CPU cache, so it needs a
         // prefetch pass of its own before its bucket can be located.
-        let by_table = keyspace.has_many_tables();
+        let by_table = keyspace.is_cluster();
 
         for index in 0..requests.len() {
             let (done, rest) = requests.split_at_mut(index);
             rest[0].resolve(done.last(), core, table);
             if let Some(key) = rest[0].new_key() {
                 if by_table {
-                    keyspace.prefetch_table(db, key);
+                    keyspace.db(db).prefetch_table(key);
                 } else {
-                    keyspace.prefetch_bucket(db, key);
+                    keyspace.db(db).prefetch_bucket(key);
                 }
             }
         }
@@ -457,11 +457,11 @@ impl EventLoop {
             let keys = || requests.iter().filter_map(Request::new_key);
             if by_table {
                 for key in keys() {
-                    keyspace.prefetch_bucket(db, key);
+                    keyspace.db(db).prefetch_bucket(key);
                 }
             }
             for key in keys() {
-                keyspace.prefetch_record(db, key);
+                keyspace.db(db).prefetch_record(key);
             }
             prefetch_elements(core, db, requests);
         }

@@ -441,7 +441,7 @@ fn close_large_clients(event_loop: &mut EventLoop, core: &mut Core) {
 /// lazy-free thread.
 fn release_memory(core: &mut Core) {
     core.release_log(core.aof.needed_offset());
-    let garbage = core.keyspace.take_garbage();
+    let garbage = core.keyspace.effects.bin.take();
     if !garbage.is_empty() {
         core.reclaimer.drop_later(garbage);
     }

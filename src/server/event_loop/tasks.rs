@@ -22,7 +22,7 @@ impl EventLoop {
     #[inline]
     pub(super) fn run_tasks(&mut self, core: &mut Core) {
         core.laps.pause();
-        if !core.tasks.is_empty() || core.keyspace.has_ready_keys() {
+        if !core.tasks.is_empty() || core.keyspace.effects.waiting.has_ready() {
             self.run_tasks_now(core);
         }
     }
@@ -37,7 +37,7 @@ impl EventLoop {
             }
 
             // Other clients must not see the changes of a busy script before it ends.
-            if !core.keyspace.has_ready_keys() || !core.has_consistent_data() {
+            if !core.keyspace.effects.waiting.has_ready() || !core.has_consistent_data() {
                 return;
             }
             blocked::serve_ready_keys(core, self.table);

@@ -214,7 +214,7 @@ async fn read_all(reader: &mut Client, tag: &'static str, mut request: String) -
 /// No query runs on these indexes, so they also have the keys that have expired but are stored.
 fn compare_indexes(core: &Core) -> Result<(), String> {
     let is_compared = |index: &&Index| *index.name.bytes != *b"counters" && !index.is_backfilling();
-    if core.keyspace.has_changes() {
+    if core.keyspace.effects.journal.has_pending() {
         return Ok(());
     }
     for index in core.search().indexes.iter().filter(is_compared) {
@@ -239,7 +239,7 @@ fn scan(core: &Core, index: &Index) -> BTreeMap<Vec<u8>, Option<f64>> {
     let mut found = BTreeMap::new();
     let mut cursor = 0;
     loop {
-        cursor = core.keyspace.scan_stored(index.name.db, cursor, |record| {
+        cursor = core.keyspace.db(index.name.db).scan_stored(cursor, |record| {
             let number = match (&*index.name.bytes, record.value()) {
                 (b"hashes", ValueRef::Hash(hash)) => match hash.get(b"n") {
                     Some(n) => parse_f64(n.bytes(&mut itoa::Buffer::new())).map(Some),

@@ -55,13 +55,13 @@ impl AccessMode {
 
 /// The eviction policies, and the current time in the units that the access bits use.
 #[derive(Clone, Debug)]
-pub(super) struct Access {
+pub struct Access {
     policies: EvictionPolicies,
     /// The mode of all databases, unless they differ. It spares most commands a table lookup.
     common_mode: Option<AccessMode>,
     lfu: LfuSettings,
     /// Whether lookups update the access time. False for CLIENT NO-TOUCH.
-    pub(super) enabled: bool,
+    enabled: bool,
     /// The LRU clock. It wraps around after `LRU_CLOCK_MAX`.
     ticks: u32,
     /// The LFU clock. It wraps around after `MINUTES_MAX`.
@@ -80,10 +80,17 @@ impl Access {
         }
     }
 
-    pub(super) fn configure(&mut self, policies: EvictionPolicies, lfu: LfuSettings) {
+    /// LRU times and LFU counters share the same bits. As in Redis, records are not converted.
+    pub fn configure(&mut self, policies: EvictionPolicies, lfu: LfuSettings) {
         self.common_mode = policies.common(AccessMode::of);
         self.policies = policies;
         self.lfu = lfu;
+    }
+
+    /// Sets whether lookups update access times. False for CLIENT NO-TOUCH.
+    #[inline]
+    pub fn set_touching(&mut self, touching: bool) {
+        self.enabled = touching;
     }
 
     #[inline]
@@ -150,6 +157,14 @@ impl Access {
         matches!(self.mode(db), AccessMode::Lfu).then_some(lfu)
     }
 
+    /// Returns the access bits for a loaded record. Without usable data in the file, returns the
+    /// access bits of a new record.
+    pub fn of_loaded(&self, db: usize, idle_seconds: Option<u64>, frequency: Option<u8>) -> u32 {
+        let idle = idle_seconds.and_then(|seconds| self.of_idle(db, seconds));
+        let lfu = frequency.and_then(|counter| self.of_frequency(db, counter));
+        lfu.or(idle).unwrap_or(self.fresh(db))
+    }
+
     /// Records an access to a key.
     #[inline]
     pub(super) fn touch(&self, db: usize, record: &mut RecordMut<'_>, rng: &mut Rng) {
@@ -190,8 +205,8 @@ impl Access {
         }
     }
 
-    /// Returns the milliseconds since the last access, in whole ticks.
-    pub(super) fn idle_ms(&self, record: &Record) -> u64 {
+    /// Returns the milliseconds since the last access, in whole ticks (OBJECT IDLETIME).
+    pub fn idle_ms(&self, record: &Record) -> u64 {
         let then = record.lru();
         let ticks = match self.ticks.checked_sub(then) {
             Some(ticks) => ticks,
@@ -201,8 +216,8 @@ impl Access {
         u64::from(ticks) * LRU_TICK_MS as u64
     }
 
-    /// Returns the LFU counter after decay.
-    pub(super) fn frequency(&self, record: &Record) -> u8 {
+    /// Returns the LFU counter after decay (OBJECT FREQ).
+    pub fn frequency(&self, record: &Record) -> u8 {
         self.decayed(record.lru()) as u8
     }
 

@@ -11,10 +11,10 @@
 
 use base::io::budget::TimeSlice;
 use base::rng::Rng;
-use base::slots::SlotSet;
 
 use super::access::Access;
 use super::effects::Effects;
+use super::hidden::HiddenSlots;
 use super::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
 use super::snapshot::Snapshot;
 use super::tables::db::Db;
@@ -180,7 +180,7 @@ pub struct Eviction<'a> {
     access: &'a Access,
     rng: &'a mut Rng,
     /// The slots that are stored here but not served (`hidden.rs`). Their keys are never evicted.
-    hidden: Option<&'a SlotSet>,
+    hidden: &'a HiddenSlots,
     cluster: bool,
     sharding: &'a Sharding,
 }
@@ -195,7 +195,7 @@ impl<'a> Eviction<'a> {
             snapshot: &mut keyspace.snapshot,
             access: &keyspace.access,
             rng: &mut keyspace.rng,
-            hidden: keyspace.hidden.as_deref(),
+            hidden: &keyspace.hidden,
             cluster: keyspace.cluster,
             sharding: &keyspace.sharding,
         }
@@ -368,7 +368,7 @@ impl<'a> Eviction<'a> {
             let slot = self.sharding.slot_of_db(db).unwrap_or(name.slot);
             let policy = self.access.policies().of(db);
             if let Some(record) = self.dbs[db].get(&name)
-                && !self.hidden.is_some_and(|hidden| hidden.contains(slot))
+                && !self.hidden.contains(slot)
                 && policy.order() == Some(order)
                 && policy.may_evict(record)
             {

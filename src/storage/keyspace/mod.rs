@@ -12,17 +12,24 @@
 //!
 //! Callers must validate database indexes, because an index out of range panics.
 //!
-//! - `tables/` stores the records. A *record* is a key together with its value.
-//! - `effects/` collects the side effects of accesses until the node drains them. To *report a key
-//!   as changed* is to invalidate its watches and tell client-side caches and search indexes.
-//! - `expiry/` actively removes expired keys and fields that no command looks up.
+//! [`Keyspace`] itself has the lookups and changes of single keys. Each other subject has a type:
+//!
+//! - [`Db`] and [`Databases`] (`tables/`) store, count and scan the records. A *record* is a key
+//!   together with its value.
+//! - [`Effects`] (`effects/`) collects the side effects of accesses until the node drains them. To
+//!   *report a key as changed* is to invalidate its watches and tell client-side caches and search
+//!   indexes.
+//! - [`Access`] maintains the LRU times and LFU counters, and [`HiddenSlots`] knows which slots are
+//!   stored but not served.
+//! - [`expiry::ActiveExpiry`] removes expired keys and fields that no command looks up.
 //! - `snapshot/` preserves the old state of a key before a command changes it: as a full copy, or
 //!   as shared nodes, pages or single elements.
 //!
-//! Three kinds of background work have their own types, which borrow only the fields that they
-//! need: [`Snapshotter`], [`Eviction`] and [`Defragmenter`].
+//! Work on many keys at once has types that borrow only the fields that they need: [`BulkEditor`],
+//! [`Snapshotter`], [`Eviction`] and [`Defragmenter`].
 
 mod access;
+mod bulk;
 mod defrag;
 mod effects;
 pub mod eviction;
@@ -33,47 +40,45 @@ pub mod policy;
 mod sharding;
 pub mod snapshot;
 mod tables;
-mod walk;
-mod whole;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use access::Access;
-pub use access::LfuSettings;
+pub use access::{Access, LfuSettings};
 use base::hash::hash;
-use base::limits::SLOTS;
 use base::resp::Blob;
 use base::rng::Rng;
 use base::slots::{Slot, SlotFinder, SlotKeys, SlotSet};
 use bitflags::bitflags;
+pub use bulk::{BulkEditor, FlushCounts};
 use defrag::Defrag;
 pub use defrag::{DefragStats, Defragmenter};
-use deletions::Deletion;
-use effects::Effects;
-pub use effects::garbage::{FreeMode, Garbage};
-pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
+pub use effects::garbage::{FreeMode, Garbage, GarbageBin};
+pub use effects::{Effects, KeyspaceStats, LazyFree, RemovalTimer, SlowestRemovals};
 pub use effects::{audit, deletions, events, journal, waiting, watched};
 use events::{EventClass, KeyspaceEvent};
 use eviction::{EvictableKeys, Eviction};
 pub use expiry::mode::ExpireMode;
+pub use hidden::HiddenSlots;
 pub use journal::Listeners;
-use journal::{ChangeCause, PartKind};
+use journal::{ChangeCause, KeyChange, PartKind};
 pub use key::Key;
-use policy::EvictionPolicies;
 pub use sharding::{Conversion, Sharding};
 use snapshot::{Snapshot, Snapshotter};
-use tables::db::Db;
+pub use tables::databases::Databases;
+pub use tables::db::Db;
 pub use tables::slot_table::RecordMut;
 use tables::slot_table::{Probe, TableKind};
-use waiting::{ReadyKey, WaitFor, WaiterCursor, WaiterId};
+use waiting::{ReadyKey, WaiterCursor, WaiterId};
 use watched::WatcherId;
-pub use whole::DetachedDatabases;
 
 use crate::value::{NewValue, Record, Text, Value, ValueType};
+
+/// If RANDOMKEY cannot remove expired keys, it returns an expired key after this many tries (Redis:
+/// maxtries).
+const HIDDEN_TRIES: usize = 100;
+/// Number of expired keys that RANDOMKEY removes before it replies that there is no key.
+const REMOVED_TRIES: usize = 5000;
 
 bitflags! {
     /// Side effects that a lookup must not have.
@@ -103,28 +108,21 @@ pub enum Expiry {
 
 /// All databases of a node.
 pub struct Keyspace {
-    dbs: Vec<Db>,
+    dbs: Databases,
     cluster: bool,
     sharding: Sharding,
     now_ms: i64,
     expire_mode: ExpireMode,
     /// See [`Keyspace::logs_shown_expiry`].
     logs_shown_expiry: bool,
-    access: Access,
-    effects: Effects,
+    pub access: Access,
+    pub effects: Effects,
     snapshot: Snapshot,
     defrag: Defrag,
-    expirer: expiry::Expirer,
     evictors: eviction::Evictors,
     rng: Rng,
-    /// The slots that are stored here but not served (`hidden.rs`). `None` if there are none.
-    hidden: Option<Arc<SlotSet>>,
-    /// See [`Keyspace::mark_revealed_keys_dirty`].
-    revealed_keys: u64,
-    /// Counts flushes and swaps that affect all slots. See [`Keyspace::flushes`].
-    flushes: u64,
-    /// Counts flushes of unsharded databases (`sharding.rs`), each of which affects only one slot.
-    slot_flushes: BTreeMap<Slot, u64>,
+    pub hidden: HiddenSlots,
+    pub flushes: FlushCounts,
     /// Changes since the last save (Redis: server.dirty), mostly counted by command handlers.
     pub dirty: u64,
     pub conversion: Conversion,
@@ -138,13 +136,10 @@ impl Keyspace {
 
     /// `sharding` is `None` without cluster mode.
     pub fn with_sharding(databases: usize, sharding: Option<Sharding>) -> Self {
-        let cluster = sharding.is_some();
-        let sharding = sharding.unwrap_or_default();
-        let slots = if cluster { SLOTS } else { 1 };
         Keyspace {
-            dbs: (0..databases).map(|db| Db::new(slots, sharding.slot_of_db(db))).collect(),
-            cluster,
-            sharding,
+            dbs: Databases::new(databases, sharding),
+            cluster: sharding.is_some(),
+            sharding: sharding.unwrap_or_default(),
             now_ms: 0,
             expire_mode: ExpireMode::default(),
             logs_shown_expiry: false,
@@ -152,13 +147,10 @@ impl Keyspace {
             effects: Effects::new(databases),
             snapshot: Snapshot::default(),
             defrag: Defrag::default(),
-            expirer: expiry::Expirer::default(),
             evictors: eviction::Evictors::default(),
             rng: Rng::from_entropy(),
-            hidden: None,
-            revealed_keys: 0,
-            flushes: 0,
-            slot_flushes: BTreeMap::new(),
+            hidden: HiddenSlots::default(),
+            flushes: FlushCounts::default(),
             dirty: 0,
             conversion: Conversion::Forbidden,
         }
@@ -184,7 +176,19 @@ impl Keyspace {
         self.dbs.len()
     }
 
+    /// Returns one database, for counting, scanning and prefetching.
+    #[inline]
+    pub fn db(&self, db: usize) -> &Db {
+        &self.dbs[db]
+    }
+
+    #[inline]
+    pub fn dbs(&self) -> &Databases {
+        &self.dbs
+    }
+
     /// Whether each slot has its own table.
+    #[inline]
     pub fn is_cluster(&self) -> bool {
         self.cluster
     }
@@ -259,53 +263,19 @@ impl Keyspace {
         self.logs_shown_expiry = logs;
     }
 
-    /// LRU times and LFU counters share the same bits. As in Redis, records are not converted.
-    pub fn set_eviction_policies(&mut self, policies: EvictionPolicies, lfu: LfuSettings) {
-        self.access.configure(policies, lfu);
+    /// Replaces the set of hidden slots. Only valid in cluster mode.
+    pub fn set_hidden(&mut self, slots: SlotSet) {
+        if self.hidden.replace(slots, &mut self.dbs) {
+            self.effects.journal.note(KeyChange::Hidden);
+        }
     }
 
-    /// Sets whether lookups update access times. False for CLIENT NO-TOUCH.
-    #[inline]
-    pub fn set_touching(&mut self, touching: bool) {
-        self.access.enabled = touching;
-    }
-
-    /// Sets the event classes to publish. Nothing is published unless `classes` also contains a
-    /// channel type, such as `K` in notify-keyspace-events.
-    pub fn set_events(&mut self, classes: EventClass) {
-        let published = classes.intersects(EventClass::CHANNELS);
-        self.effects.events.enabled = if published { classes } else { EventClass::empty() };
-    }
-
-    pub fn set_lazy_free(&mut self, lazy: LazyFree) {
-        self.effects.lazy = lazy;
-    }
-
-    /// Starts timing the removal of expired and evicted keys for the latency monitor. `clock_us`
-    /// reads the monotonic clock; `None` stops the timing.
-    pub fn time_removals(&mut self, clock_us: Option<fn() -> u64>) {
-        self.effects.removals.clock_us = clock_us;
-    }
-
-    /// Returns the slowest removals since the last call.
-    pub fn take_slowest_removals(&mut self) -> SlowestRemovals {
-        std::mem::take(&mut self.effects.removals.slowest)
-    }
-
-    /// Sets whether the removals of expired and evicted keys are collected for the log.
-    pub fn set_collect_deletions(&mut self, enabled: bool) {
-        self.effects.deletions.enabled = enabled;
-    }
-
-    /// Whether collected deletions wait to be added to the log.
-    #[inline]
-    pub fn has_deletions(&self) -> bool {
-        !self.effects.deletions.is_empty()
-    }
-
-    /// Returns the collected deletions, oldest first.
-    pub fn take_deletions(&mut self) -> Vec<Deletion> {
-        self.effects.deletions.take()
+    /// Counts the keys that have become visible as unsaved changes. A snapshot from before may have
+    /// them, but a restart would delete them as the remains of an unfinished import.
+    ///
+    /// Call this outside of commands, because a command that increases `dirty` is propagated.
+    pub fn mark_revealed_keys_dirty(&mut self) {
+        self.dirty += self.hidden.take_revealed_keys();
     }
 
     // ---- lookups
@@ -431,6 +401,25 @@ impl Keyspace {
             || self.dbs[db].has_due_fields(key, time_ms)
     }
 
+    /// Returns a random key that has not expired. All keys are equally likely. Removes the expired
+    /// keys that it draws, if a read may do that. Otherwise, it returns an expired key after many
+    /// tries, as in Redis.
+    pub fn random_key(&mut self, db: usize) -> Option<Vec<u8>> {
+        let removes = self.expire_mode == ExpireMode::Remove;
+        let tries = if removes { REMOVED_TRIES } else { HIDDEN_TRIES };
+        for tried in 1..=tries {
+            let record = self.dbs[db].random(TableKind::Keys, &mut self.rng)?;
+            let expired = record.is_expired(self.expiry_clock());
+            let bytes = record.key().to_vec();
+            if !expired || (!removes && tried == tries) {
+                return Some(bytes);
+            }
+            let key = self.key(&bytes);
+            self.expire_if_needed(db, &key);
+        }
+        None
+    }
+
     // ---- changes
 
     /// Sets a key to a value and returns the type of the old value. An expired key counts as
@@ -543,14 +532,6 @@ impl Keyspace {
         self.dbs[db].reserve(keys, expires);
     }
 
-    /// Returns the access bits for a loaded record. Without usable data in the file, returns the
-    /// access bits of a new record.
-    pub fn lru_of(&self, db: usize, idle_seconds: Option<u64>, frequency: Option<u8>) -> u32 {
-        let idle = idle_seconds.and_then(|seconds| self.access.of_idle(db, seconds));
-        let lfu = frequency.and_then(|counter| self.access.of_frequency(db, counter));
-        lfu.or(idle).unwrap_or(self.access.fresh(db))
-    }
-
     /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed.
     pub fn remove(&mut self, db: usize, key: &Key<'_>, free: FreeMode) -> bool {
         let taken = self.extract(db, key, ChangeCause::Command);
@@ -654,6 +635,15 @@ impl Keyspace {
         self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }
 
+    /// Updates the indexes of a database after a value was edited through a reference. Call this if
+    /// the edit concerns fields or members that may expire, a stream's idempotent XADD state or its
+    /// released entries, or the part of a module value that its `KeyIndex` covers.
+    pub fn reindex(&mut self, db: usize, key: &Key<'_>) {
+        if let Some(mut record) = self.lookup_again(db, key) {
+            record.update_lists();
+        }
+    }
+
     /// Stores the modification time in the record if an LRM eviction policy needs it.
     #[inline]
     fn record_change_time(&mut self, db: usize, key: &Key<'_>) {
@@ -671,7 +661,7 @@ impl Keyspace {
     /// Whether [`Keyspace::report_hash_edit`] needs the field names, for events or for indexes.
     #[inline]
     pub fn reports_fields(&self) -> bool {
-        self.effects.events.reports_elements(EventClass::HASH) || self.has_indexes()
+        self.effects.events.reports_elements(EventClass::HASH) || self.effects.journal.has_indexes()
     }
 
     /// Emits `overwritten` and, if applicable, `type_changed` after a value was replaced.
@@ -698,7 +688,7 @@ impl Keyspace {
     // ---- sizes
 
     /// Returns the number of keys in all databases. Hidden keys are excluded, as they are in
-    /// [`Keyspace::dbsize`] and [`Keyspace::expires_len`].
+    /// [`Keyspace::dbsize`] and [`Db::expires_len`].
     pub fn total_keys(&self) -> u64 {
         (0..self.dbs.len()).map(|db| self.dbsize(db) as u64).sum()
     }
@@ -709,33 +699,12 @@ impl Keyspace {
         self.dbs[db].counts(TableKind::Keys).total()
     }
 
-    /// Returns the number of keys in a database that have an expiry.
-    #[inline]
-    pub fn expires_len(&self, db: usize) -> usize {
-        self.dbs[db].counts(TableKind::Expires).total()
-    }
-
     // ---- transactions
 
     /// Makes a client watch a key (WATCH). If the key changes, the client's next transaction fails.
     pub fn watch(&mut self, db: usize, key: &Key<'_>, client: WatcherId) {
         let expired = self.peek_stored(db, key).is_some_and(|record| self.is_expired(record));
         self.effects.watched.watch(client, db, key.bytes, expired);
-    }
-
-    /// Ends all watches of a client. Its next transaction can succeed again (UNWATCH, EXEC,
-    /// DISCARD, close).
-    #[inline]
-    pub fn unwatch_all(&mut self, client: WatcherId) {
-        if !self.effects.watched.is_empty() {
-            self.effects.watched.unwatch_all(client);
-        }
-    }
-
-    /// Whether a key that the client watches has changed. Does not check whether keys have expired.
-    #[inline]
-    pub fn is_watch_dirty(&self, client: WatcherId) -> bool {
-        self.effects.watched.is_dirty(client)
     }
 
     /// Whether EXEC must fail because a watched key has changed or has expired since WATCH.
@@ -748,33 +717,7 @@ impl Keyspace {
             })
     }
 
-    pub fn watched_keys(&self, client: WatcherId) -> usize {
-        self.effects.watched.count(client)
-    }
-
-    /// Returns the number of clients that watch keys, and the number of these keys.
-    pub fn watch_totals(&self) -> (usize, usize) {
-        self.effects.watched.totals()
-    }
-
     // ---- clients that wait for keys
-
-    /// Makes a client wait for keys of database `db`. The client is served after all clients that
-    /// already wait. Commands call `dispatch::Context::block_on` instead.
-    pub fn wait<'k>(
-        &mut self,
-        client: WaiterId,
-        db: usize,
-        keys: impl Iterator<Item = &'k [u8]>,
-        wait_for: WaitFor,
-    ) {
-        self.effects.waiting.wait(client, db, keys, wait_for);
-    }
-
-    /// Removes a client from the queues of all keys that it waits for.
-    pub fn stop_waiting(&mut self, client: WaiterId) {
-        self.effects.waiting.stop(client);
-    }
 
     /// Marks a key as ready for its waiting clients. Creating or removing a key marks it
     /// automatically, but editing its value does not. So XADD and XGROUP DESTROY must call this
@@ -794,30 +737,11 @@ impl Keyspace {
         }
     }
 
-    /// Whether a key with waiting clients has become ready or was removed.
-    #[inline]
-    pub fn has_ready_keys(&self) -> bool {
-        self.effects.waiting.has_ready()
-    }
-
-    /// Takes the key that became ready first. Pass the second part of the result to
-    /// [`Keyspace::next_waiter`].
-    pub fn take_ready_key(&mut self) -> Option<(ReadyKey, WaiterCursor)> {
-        self.effects.waiting.take_ready()
-    }
-
     /// Returns the next client that waits for a ready key. Skips clients that need another type of
     /// value, except for XREADGROUP. Clients are served in the order in which they began to wait.
     pub fn next_waiter(&self, ready: &ReadyKey, cursor: &mut WaiterCursor) -> Option<WaiterId> {
         let kind = self.peek(ready.db, &self.key(&ready.key)).map(Record::kind);
         self.effects.waiting.next(ready, cursor, kind)
-    }
-
-    /// Returns the number of keys with waiting clients (INFO: total_blocking_keys). The second
-    /// number counts only the keys whose removal would wake a client
-    /// (total_blocking_keys_on_nokey).
-    pub fn awaited_keys(&self) -> (usize, usize) {
-        self.effects.waiting.keys()
     }
 
     /// Returns the first key that a client waits for.
@@ -831,49 +755,17 @@ impl Keyspace {
         &self.effects.stats
     }
 
-    pub fn reset_stats(&mut self) {
-        let exceeded = self.effects.stats.eviction_exceeded_since_us;
-        self.effects.stats =
-            KeyspaceStats { eviction_exceeded_since_us: exceeded, ..KeyspaceStats::default() };
-        self.effects.bin.reset_stats();
-    }
-
-    #[inline]
-    pub fn has_events(&self) -> bool {
-        !self.effects.events.queue.is_empty()
-    }
-
     /// Returns the events to publish, oldest first.
     pub fn take_events(&mut self) -> Vec<KeyspaceEvent> {
         let mut events = std::mem::take(&mut self.effects.events.queue);
-        if self.hidden.is_some() {
-            events.retain(|event| !self.is_hidden(self.sharding.slot_of(event.db, &event.key)));
+        if !self.hidden.is_empty() {
+            events
+                .retain(|event| !self.hidden.contains(self.sharding.slot_of(event.db, &event.key)));
         }
         events
     }
 
-    /// Takes the garbage that the background thread should free.
-    #[inline]
-    pub fn take_garbage(&mut self) -> Vec<Garbage> {
-        self.effects.bin.take()
-    }
-
-    /// Returns the number of objects waiting to be freed (INFO: lazyfree_pending_objects).
-    pub fn lazyfree_pending_objects(&self) -> usize {
-        self.effects.bin.pending_objects()
-    }
-
-    /// Returns the number of objects freed in the background (INFO: lazyfreed_objects).
-    pub fn lazyfreed_objects(&self) -> usize {
-        self.effects.bin.freed_objects()
-    }
-
     // ---- accesses
-
-    /// Returns the milliseconds since the last access to a record (OBJECT IDLETIME).
-    pub fn idle_ms(&self, record: &Record) -> u64 {
-        self.access.idle_ms(record)
-    }
 
     /// Sets the last access of a key to `seconds` ago (RESTORE). Does nothing in LFU mode.
     pub fn set_idle(&mut self, db: usize, key: &Key<'_>, seconds: u64) {
@@ -891,12 +783,11 @@ impl Keyspace {
         }
     }
 
-    /// Returns the LFU counter of a record (OBJECT FREQ).
-    pub fn frequency(&self, record: &Record) -> u8 {
-        self.access.frequency(record)
-    }
+    // ---- work on many keys
 
-    // ---- snapshots, eviction and defragmentation
+    pub fn bulk(&mut self) -> BulkEditor<'_> {
+        BulkEditor::new(self)
+    }
 
     #[inline]
     pub fn snapshotter(&mut self) -> Snapshotter<'_> {
@@ -934,37 +825,11 @@ impl Keyspace {
     pub fn defragmenter(&mut self) -> Defragmenter<'_> {
         Defragmenter::new(self)
     }
-
-    // ---- prefetching
-
-    /// Whether there are so many tables that [`Keyspace::prefetch_table`] saves time.
-    #[inline]
-    pub fn has_many_tables(&self) -> bool {
-        self.cluster
-    }
-
-    /// First step of prefetching, only with many tables: prefetches the table of the key.
-    #[inline]
-    pub fn prefetch_table(&self, db: usize, key: &Key<'_>) {
-        self.dbs[db].prefetch_table(key);
-    }
-
-    /// Second step: prefetches the bucket of the key.
-    #[inline]
-    pub fn prefetch_bucket(&self, db: usize, key: &Key<'_>) {
-        self.dbs[db].prefetch_bucket(key);
-    }
-
-    /// Last step, some time later: prefetches the record of the key.
-    #[inline]
-    pub fn prefetch_record(&self, db: usize, key: &Key<'_>) {
-        self.dbs[db].prefetch_record(key);
-    }
 }
 
 impl SlotKeys for Keyspace {
     fn keys_in_slot(&self, slot: Slot) -> usize {
-        (0..self.databases()).map(|db| self.count_in_slot(db, slot)).sum()
+        self.dbs.keys_in_slot(slot)
     }
 
     fn is_empty(&self) -> bool {

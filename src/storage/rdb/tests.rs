@@ -194,7 +194,7 @@ fn write_to<W: io::Write>(
 
 fn evict_by(keyspace: &mut Keyspace, order: EvictionOrder) {
     let policy = EvictionPolicy::Evict(EvictionScope::AllKeys, order);
-    keyspace.set_eviction_policies(EvictionPolicies::new(policy, []), LfuSettings::default());
+    keyspace.access.configure(EvictionPolicies::new(policy, []), LfuSettings::default());
 }
 
 fn written(keyspace: &mut Keyspace, options: &FileOptions) -> Vec<u8> {

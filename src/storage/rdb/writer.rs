@@ -72,7 +72,7 @@ impl FileFormat {
     /// Other servers then refuse the file by its version, but we can still read it.
     pub fn fit_to(&mut self, keyspace: &Keyspace) {
         if let FileFormat::Rdb { dialect, .. } = self
-            && (keyspace.native_version().is_some() || has_redis_8_12_data(keyspace))
+            && (keyspace.dbs().native_version().is_some() || has_redis_8_12_data(keyspace))
         {
             *dialect = RdbDialect::Redis;
         }
@@ -269,7 +269,7 @@ impl<P: PartSink> PartCollector<P> {
     fn begin_rdb(&mut self, keyspace: &Keyspace, options: &FileOptions, extras: &FileExtras) {
         let out = &mut self.piece.bytes;
         let version = file_version(keyspace, options.form);
-        write_file_header(out, options, version.max(keyspace.native_version().unwrap_or(0)));
+        write_file_header(out, options, version.max(keyspace.dbs().native_version().unwrap_or(0)));
         if keyspace.is_cluster() {
             write_aux(out, SHARDING_FIELD, keyspace.sharded_databases().to_string().as_bytes());
         }
@@ -288,7 +288,7 @@ impl<P: PartSink> PartCollector<P> {
             let out = &mut self.piece.bytes;
             out.push(opcode::RESIZE_DB);
             length::write(out, keyspace.dbsize(db) as u64);
-            length::write(out, keyspace.expires_len(db) as u64);
+            length::write(out, keyspace.db(db).expires_len() as u64);
         }
     }
 
@@ -460,16 +460,16 @@ impl<P: PartSink> SnapshotRecorder for PartCollector<P> {
 
 /// Whether the keyspace has data that needs [`VERSION_MEMBER_EXPIRY`].
 fn has_redis_8_12_data(keyspace: &Keyspace) -> bool {
-    keyspace.has_expiring_set_members() || keyspace.has_blessed_keys()
+    keyspace.dbs().has_expiring_set_members() || keyspace.dbs().has_blessed_keys()
 }
 
 /// Returns the lowest RDB version that can hold the data of the keyspace in the file's dialect.
 fn file_version(keyspace: &Keyspace, form: FileFormat) -> u16 {
     let FileFormat::Rdb { dialect, .. } = form else { unreachable!("commands have no version") };
-    match (dialect, keyspace.has_expiring_fields()) {
+    match (dialect, keyspace.dbs().has_expiring_fields()) {
         _ if has_redis_8_12_data(keyspace) => VERSION_MEMBER_EXPIRY,
-        (RdbDialect::Redis, _) if keyspace.has_released_entries() => VERSION_RELEASED,
-        (RdbDialect::Redis, _) if keyspace.has_idempotent_streams() => VERSION_IDEMPOTENCY,
+        (RdbDialect::Redis, _) if keyspace.dbs().has_released_entries() => VERSION_RELEASED,
+        (RdbDialect::Redis, _) if keyspace.dbs().has_idempotent_streams() => VERSION_IDEMPOTENCY,
         (RdbDialect::Valkey, true) => VERSION_VALKEY,
         (RdbDialect::Redis | RdbDialect::OlderRedis, true) => VERSION_FIELD_EXPIRY,
         (RdbDialect::Redis | RdbDialect::Valkey, false) => VERSION,

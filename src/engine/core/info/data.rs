@@ -37,8 +37,8 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
 
     fields.add("mem_overhead_db_hashtable_rehashing", 0);
     fields.add("active_defrag_running", core.memory.defrag().percent());
-    fields.add("lazyfree_pending_objects", core.keyspace.lazyfree_pending_objects());
-    fields.add("lazyfreed_objects", core.keyspace.lazyfreed_objects());
+    fields.add("lazyfree_pending_objects", core.keyspace.effects.bin.pending_objects());
+    fields.add("lazyfreed_objects", core.keyspace.effects.bin.freed_objects());
 }
 
 /// Job queues read `maxmemory_policy` to check that their keys are safe, so a client sees the
@@ -259,10 +259,10 @@ pub(super) fn keyspace(core: &Core, _: &Totals, fields: &mut Fields) {
     for db in (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0) {
         fields.add_group("db", db, |parts| {
             parts.add("keys", keyspace.dbsize(db));
-            parts.add("expires", keyspace.expires_len(db));
-            parts.add("avg_ttl", keyspace.avg_ttl_ms(db));
+            parts.add("expires", keyspace.db(db).expires_len());
+            parts.add("avg_ttl", keyspace.db(db).avg_ttl_ms());
             // If no hash field has an expiry, the line is the same as in Redis 7.2.
-            let hashes = keyspace.field_expiring_len(db);
+            let hashes = keyspace.db(db).field_expiring_len();
             if hashes > 0 {
                 parts.add("subexpiry", hashes);
                 parts.add("keys_with_volatile_items", hashes);

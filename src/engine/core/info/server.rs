@@ -98,9 +98,9 @@ pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
     fields.add("blocked_clients", core.clients.blocked());
-    let (awaited, awaited_on_nokey) = core.keyspace.awaited_keys();
+    let (awaited, awaited_on_nokey) = core.keyspace.effects.waiting.keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
-    let (watching, watched) = core.keyspace.watch_totals();
+    let (watching, watched) = core.keyspace.effects.watched.totals();
     fields.add("pubsub_clients", core.clients.subscribers());
     fields.add("watching_clients", watching);
     fields.add("clients_in_timeout_table", core.clients.deadline_count());
@@ -286,7 +286,7 @@ fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     );
     fields
         .add("cluster_slot_migration_pending_slots", cluster.slot_states().unsettled_slots().len());
-    fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
+    fields.add("cluster_slot_migration_hidden_keys", core.keyspace.dbs().hidden_keys());
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("latest_fork_usec", 0);
     fields.add("total_forks", core.snapshots.stats().forks);
     fields.add("migrate_cached_sockets", core.migration.kept());
-    fields.add("slave_expires_tracked_keys", core.keyspace.local_expires_len());
+    fields.add("slave_expires_tracked_keys", core.keyspace.effects.local.scheduled_len());
 
     defragmentation(core, fields);
     fields.add("tracking_total_keys", core.clients.tracking().keys());
@@ -116,7 +116,7 @@ fn keys(core: &Core, fields: &mut Fields) {
     fields.add("expired_time_cap_reached_count", stats.expired_time_cap_reached);
     fields.add("expire_cycle_cpu_milliseconds", stats.expire_cycle_us / 1000);
     fields.add("evicted_keys", stats.evicted_keys);
-    fields.add("blessed_keys", core.keyspace.blessed_keys());
+    fields.add("blessed_keys", core.keyspace.dbs().blessed_keys());
     fields.add("evicted_clients", core.stats.evicted_clients);
     fields.add("evicted_scripts", core.scripts.evicted);
     fields.add("total_eviction_exceeded_time", (stats.eviction_exceeded_us + exceeded_us) / 1000);

@@ -48,6 +48,8 @@ pub(super) fn intercept(
             Some(feed_request) => {
                 core.clients.on_feed_request(client, feed_request);
                 core.keyspace
+                    .effects
+                    .journal
                     .set_listening(Listeners::TRACKING, core.clients.tracking().is_in_use());
             }
             None => client.flags |= ClientFlags::CLOSE_ASAP,

@@ -185,7 +185,7 @@ impl Session<'_, '_> {
         self.host.serve_others(|event_loop, core| {
             let running = core.scripts.running.take();
             // CLIENT NO-TOUCH applies only to the client of the script.
-            core.keyspace.set_touching(true);
+            core.keyspace.access.set_touching(true);
             event_loop.turn_beside_script(core, may_wait);
             core.scripts.running = running;
         });

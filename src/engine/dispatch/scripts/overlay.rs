@@ -105,7 +105,7 @@ impl Overlay {
         }
 
         let records = (0..node.ordinary_databases())
-            .flat_map(|db| node.iter(db).map(move |record| (db, record)));
+            .flat_map(|db| node.db(db).iter().map(move |record| (db, record)));
         let is_wanted =
             |record: &Record| !node.is_expired(record) && !self.named.contains(record.key());
         let wanted = records.filter(|(_, record)| is_wanted(record)).collect();
@@ -160,6 +160,6 @@ impl Overlay {
 
         core.now = unit.now;
         core.tasks.clear();
-        drop(core.keyspace.take_garbage());
+        drop(core.keyspace.effects.bin.take());
     }
 }

@@ -45,7 +45,7 @@ impl Index {
         // Fields outside the schema count for the deadline, as a hash ends with its last field.
         let db = self.name.db;
         let may_expire_sooner = parts.iter().any(|part| match part {
-            ChangedPart::Fields(_) => keyspace.field_expiring_len(db) > 0,
+            ChangedPart::Fields(_) => keyspace.db(db).field_expiring_len() > 0,
             ChangedPart::Paths(_) | ChangedPart::LaterExpiry => false,
             ChangedPart::Expiry | ChangedPart::Whole => true,
         });
@@ -167,11 +167,11 @@ impl Index {
     }
 
     fn is_arriving(&self, key: &[u8], keyspace: &Keyspace) -> bool {
-        if !keyspace.has_hidden_slots() {
+        if keyspace.hidden.is_empty() {
             return false;
         }
         let hashed = keyspace.key(key);
-        keyspace.is_hidden(keyspace.slot_of(self.name.db, &hashed))
+        keyspace.hidden.contains(keyspace.slot_of(self.name.db, &hashed))
             && keyspace.peek_stored(self.name.db, &hashed).is_some()
     }
 
@@ -199,7 +199,7 @@ mod tests {
     impl Fixture {
         fn new() -> Fixture {
             let mut keyspace = Keyspace::new(1, true);
-            keyspace.set_listening(Listeners::INDEXES, true);
+            keyspace.effects.journal.set_listening(Listeners::INDEXES, true);
 
             let name = CatalogName::new(0, CatalogKind::Index, b"i");
             let schema = ["SCHEMA", "t", "TEXT"].map(str::as_bytes);

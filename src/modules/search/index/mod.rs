@@ -318,7 +318,7 @@ impl Index {
 
         self.expired.keys.remove(key);
         if let Some(id) = existing_id {
-            self.set_hidden(id, keyspace.is_hidden(slot));
+            self.set_hidden(id, keyspace.hidden.contains(slot));
             self.unconfirmed.remove(id);
         }
 
@@ -332,7 +332,7 @@ impl Index {
         };
 
         let id = existing_id.unwrap_or_else(|| self.documents.add(key, self.version + 1));
-        if keyspace.is_hidden(slot) {
+        if keyspace.hidden.contains(slot) {
             self.hidden.insert(id);
         }
         self.documents.set_deadline(id, next_deadline(record, clock_ms));
@@ -486,7 +486,7 @@ impl Index {
         for &id in &ids {
             let key = || self.documents.key(id).expect("postings have only documents");
             let slot = slot_of_db.unwrap_or_else(|| Slot::of_key(key()));
-            self.set_hidden(id, keyspace.is_hidden(slot));
+            self.set_hidden(id, keyspace.hidden.contains(slot));
         }
         self.sweep = ids.last().map(|last| last + 1);
         budget.spend(4 * ids.len());
@@ -520,7 +520,7 @@ impl Index {
         let clock_ms = keyspace.field_clock();
 
         // Only the owner of a slot may delete its keys.
-        if !keyspace.is_hidden(keyspace.slot_of(db, &hashed)) {
+        if !keyspace.hidden.contains(keyspace.slot_of(db, &hashed)) {
             keyspace.expire_if_needed(db, &hashed);
             keyspace.expire_fields_to_read(db, &hashed);
         }

@@ -71,7 +71,7 @@ impl Selection {
         let may_read_all = ctx.may_read_any_key();
         while self.visited <= ATOMIC_CANDIDATES || !self.meter.is_slice_over() {
             let filter = &self.query.filter;
-            let Some(index) = ctx.core.keyspace.key_index::<LabelIndex>(ctx.client.db) else {
+            let Some(index) = ctx.core.keyspace.db(ctx.client.db).key_index::<LabelIndex>() else {
                 return Ok(true);
             };
             let candidates = self.candidates.get_or_insert_with(|| index.candidates(filter));
@@ -109,7 +109,7 @@ impl Selection {
 
         let keyspace = &mut ctx.core.keyspace;
         let key = keyspace.key(name);
-        if keyspace.is_hidden(keyspace.slot_of(db, &key))
+        if keyspace.hidden.contains(keyspace.slot_of(db, &key))
             || keyspace.lookup_read_with(db, &key, lookup).is_none()
         {
             return Ok(false);

@@ -45,7 +45,7 @@ pub struct MigrationSummary {
     pub started_ms: u64,
     /// For how long the source has paused writes.
     pub pause_ms: u64,
-    /// The value of `Keyspace::flushes` at the start.
+    /// The value of `FlushCounts::affecting` at the start.
     pub(super) flushes: u64,
 }
 
@@ -60,7 +60,7 @@ impl MigrationSummary {
         let now_ms = env.now.ms();
         MigrationSummary {
             id,
-            flushes: env.keyspace.flushes(&slots),
+            flushes: env.keyspace.flushes.affecting(&slots),
             slots,
             source: ends[0],
             target: ends[1],
@@ -82,7 +82,7 @@ impl MigrationSummary {
 
     /// Fails the migration after a flush, or if the other node was silent for `repl-timeout`.
     pub(super) fn check(&self, env: &MigrationEnv<'_>) -> Flow {
-        if env.keyspace.flushes(&self.slots) != self.flushes {
+        if env.keyspace.flushes.affecting(&self.slots) != self.flushes {
             return fail("Data was flushed");
         }
         if env.now.ms() - self.heard_ms > u64::from(env.config.repl_timeout) * 1000 {

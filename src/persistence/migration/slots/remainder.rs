@@ -104,7 +104,7 @@ impl Remainder {
         let config = env.config;
         let target = cluster.slots().migrating_to(self.slot).map(|node| &cluster.nodes()[node]);
         let target = target.filter(|node| node.id == self.target && !self.is_stopped);
-        let db = (0..keyspace.databases()).find(|&db| keyspace.count_in_slot(db, self.slot) > 0);
+        let db = (0..keyspace.databases()).find(|&db| keyspace.db(db).count_in_slot(self.slot) > 0);
         let (Some(target), Some(db)) = (target, db) else { return false };
 
         let port = if config.tls_cluster { target.address.tls_port } else { target.address.port };
@@ -127,8 +127,9 @@ impl Remainder {
             (_, None) => {}
         }
         request.push(b"KEYS");
-        request
-            .extend(keyspace.iter_slot(db, self.slot).take(BATCH_KEYS).map(|record| record.key()));
+        request.extend(
+            keyspace.db(db).iter_slot(self.slot).take(BATCH_KEYS).map(|record| record.key()),
+        );
 
         self.connection.request(&[b"SELECT", db_arg.as_bytes()]);
         self.connection.request(&request);

@@ -68,7 +68,7 @@ impl SlotMigrations {
         let slice_us = self.trim.share.next_slice_us(clock::monotonic_us());
         let slice = TimeSlice::begin(slice_us.max(SLICE_US_MIN));
         while let Some((db, slot)) = next_table(&stale, position.0, env) {
-            let (keys, next_cursor) = env.keyspace.trim(db, slot, position.1);
+            let (keys, next_cursor) = env.keyspace.bulk().trim(db, slot, position.1);
             if !keys.is_empty() && env.log.is_wanted() {
                 let args: Vec<&[u8]> =
                     [&b"UNLINK"[..]].into_iter().chain(keys.iter().map(|key| &**key)).collect();
@@ -95,6 +95,7 @@ fn next_table(stale: &SlotSet, from: Slot, env: &MigrationEnv<'_>) -> Option<(us
     let mut slots =
         std::iter::successors(stale.next_from(from), |slot| stale.next_from(Slot(slot.0 + 1)));
     let keyspace = &*env.keyspace;
-    let db_of = |slot| (0..keyspace.databases()).find(|&db| keyspace.count_in_slot(db, slot) > 0);
+    let db_of =
+        |slot| (0..keyspace.databases()).find(|&db| keyspace.db(db).count_in_slot(slot) > 0);
     slots.find_map(|slot| Some((db_of(slot)?, slot)))
 }

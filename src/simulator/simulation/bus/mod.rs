@@ -212,7 +212,7 @@ impl Fixture {
 
     /// Whether a slot has keys that are not about to be removed.
     fn has_keys(&self, at: HostId, slot: Slot) -> bool {
-        self.core(at).keyspace.count_in_slot(0, slot) > 0
+        self.core(at).keyspace.db(0).count_in_slot(slot) > 0
             && !self.node(at).slot_states().stale_slots().contains(slot)
     }
 

@@ -55,7 +55,7 @@ impl Contents {
         }
 
         for db in 0..core.keyspace.databases() {
-            for record in core.keyspace.iter(db) {
+            for record in core.keyspace.db(db).iter() {
                 let slot = self.sharding.slot_of(db, record.key());
                 if served.as_ref().is_none_or(|served| served.contains(slot)) {
                     let key = String::from_utf8_lossy(record.key()).into_owned();

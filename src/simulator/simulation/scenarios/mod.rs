@@ -357,7 +357,7 @@ impl Scenario {
 
     /// Counts hidden keys, too.
     fn keys_in(&self, node: HostId, slot: Slot) -> usize {
-        self.inside(node, |node| node.core.keyspace.count_in_slot(0, slot))
+        self.inside(node, |node| node.core.keyspace.db(0).count_in_slot(slot))
     }
 
     /// Each shard gets one vote in an epoch.

@@ -28,9 +28,9 @@ pub struct RemovedElements {
 
 /// The deletions since the last call of `take`.
 #[derive(Debug, Default)]
-pub(crate) struct Deletions {
+pub struct Deletions {
     /// Whether deletions are collected.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
     list: Vec<Deletion>,
 }
 
@@ -56,12 +56,14 @@ impl Deletions {
         }
     }
 
+    /// Whether deletions wait to be added to the log.
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.list.is_empty()
+    pub fn has_pending(&self) -> bool {
+        !self.list.is_empty()
     }
 
-    pub(crate) fn take(&mut self) -> Vec<Deletion> {
+    /// Returns the collected deletions, oldest first.
+    pub fn take(&mut self) -> Vec<Deletion> {
         std::mem::take(&mut self.list)
     }
 }

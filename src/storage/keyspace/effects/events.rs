@@ -108,14 +108,26 @@ fn with_length(text: &[u8]) -> Vec<u8> {
     [itoa::Buffer::new().format(text.len()).as_bytes(), b":", text].concat()
 }
 
-/// The events, oldest first.
+/// The keyspace events that wait to be published, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Events {
+pub struct Events {
     pub(crate) enabled: EventClass,
     pub(crate) queue: Vec<KeyspaceEvent>,
 }
 
 impl Events {
+    /// Sets the event classes to publish. Nothing is published unless `classes` also contains a
+    /// channel type, such as `K` in notify-keyspace-events.
+    pub fn set_classes(&mut self, classes: EventClass) {
+        let published = classes.intersects(EventClass::CHANNELS);
+        self.enabled = if published { classes } else { EventClass::empty() };
+    }
+
+    #[inline]
+    pub fn has_pending(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     #[inline]
     pub(crate) fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &[u8]) {
         if self.enabled.intersects(class) {

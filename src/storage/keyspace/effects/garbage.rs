@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use base::alloc;
 use base::limits::{FREE_NOW_BYTES_MAX, FREE_NOW_EFFORT_MAX, LAZYFREE_THRESHOLD};
 
+use crate::keyspace::tables::databases::Databases;
 use crate::keyspace::tables::db::Tables;
 use crate::keyspace::tables::key_indexes::KeyIndexes;
 use crate::keyspace::tables::slot_table::SlotTable;
@@ -97,7 +98,7 @@ impl Drop for Garbage {
 
 /// Collects garbage until the node takes it, and tracks how much is still to be freed.
 #[derive(Default)]
-pub(crate) struct GarbageBin {
+pub struct GarbageBin {
     /// The garbage that the node has not taken yet.
     waiting: Vec<Garbage>,
     /// Running totals of all garbage ever created. Subtracting `freed` gives what is pending.
@@ -108,7 +109,9 @@ pub(crate) struct GarbageBin {
 }
 
 impl GarbageBin {
-    pub(crate) fn take(&mut self) -> Vec<Garbage> {
+    /// Takes the garbage that the background thread should free.
+    #[inline]
+    pub fn take(&mut self) -> Vec<Garbage> {
         std::mem::take(&mut self.waiting)
     }
 
@@ -119,22 +122,23 @@ impl GarbageBin {
 
     /// Returns the number of objects that were discarded lazily and are not freed yet (INFO:
     /// lazyfree_pending_objects).
-    pub(crate) fn pending_objects(&self) -> usize {
+    pub fn pending_objects(&self) -> usize {
         self.discarded.objects.saturating_sub(self.freed.objects.load(Relaxed))
     }
 
+    /// Returns the memory of the removed values that the background thread has yet to free.
     #[inline]
-    pub(crate) fn pending_bytes(&self) -> usize {
+    pub fn pending_bytes(&self) -> usize {
         self.discarded.bytes.saturating_sub(self.freed.bytes.load(Relaxed))
     }
 
     /// Whether whole tables are still to be freed, which `pending_bytes` does not include.
-    pub(crate) fn has_pending_tables(&self) -> bool {
+    pub fn has_pending_tables(&self) -> bool {
         self.discarded.flushes > self.freed.flushes.load(Relaxed)
     }
 
     /// Returns the number of objects that were freed lazily (INFO: lazyfreed_objects).
-    pub(crate) fn freed_objects(&self) -> usize {
+    pub fn freed_objects(&self) -> usize {
         self.freed.objects.load(Relaxed) - self.freed_before
     }
 
@@ -168,6 +172,15 @@ impl GarbageBin {
     pub(crate) fn discard_key_indexes(&mut self, indexes: KeyIndexes, keys: usize) {
         if !indexes.is_empty() && keys > FREE_NOW_EFFORT_MAX {
             self.push(Contents::Kept(Box::new(indexes)), 0, 0);
+        }
+    }
+
+    /// Discards databases that are not part of the keyspace.
+    pub fn discard_databases(&mut self, mut databases: Databases, free: FreeMode) {
+        for db in databases.iter_mut() {
+            let keys = db.stored_keys();
+            self.discard_key_indexes(db.take_key_indexes(), keys);
+            self.discard_tables(db.take_tables(), keys, free);
         }
     }
 

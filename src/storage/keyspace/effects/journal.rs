@@ -168,21 +168,44 @@ impl KeyChanges {
     }
 }
 
-/// The changes since the last call of [`Keyspace::take_changes`], and who wants them.
+/// The changes since the last call of [`Journal::take`], and who wants them.
 #[derive(Debug, Default)]
-pub(crate) struct Journal {
+pub struct Journal {
     listeners: Listeners,
     changes: KeyChanges,
 }
 
 impl Journal {
+    pub fn set_listening(&mut self, listener: Listeners, listens: bool) {
+        self.listeners.set(listener, listens);
+    }
+
+    #[inline]
+    pub fn has_pending(&self) -> bool {
+        !self.changes.list.is_empty()
+    }
+
+    /// Empties the journal, after [`Keyspace::index_changes`]. The caller must pass the result to
+    /// the other listeners, and then to [`Journal::recycle`].
+    pub fn take(&mut self) -> KeyChanges {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Gives the buffers back to the journal, so that their allocations are reused.
+    pub fn recycle(&mut self, mut taken: KeyChanges) {
+        assert!(!self.has_pending(), "listeners change no keys");
+        taken.clear();
+        self.changes = taken;
+    }
+
     #[inline]
     pub(crate) fn has_listeners(&self) -> bool {
         !self.listeners.is_empty()
     }
 
+    /// Whether any index reads the journal. Only then is it useful to name the changed parts.
     #[inline]
-    pub(crate) fn has_indexes(&self) -> bool {
+    pub fn has_indexes(&self) -> bool {
         self.listeners.contains(Listeners::INDEXES)
     }
 
@@ -222,8 +245,8 @@ impl Journal {
     }
 }
 
-/// Functions that a handler calls after a change. `count` is added to the dirty counter, which
-/// drives the save points. A command that adds nothing to it is not propagated.
+/// Mostly functions that a handler calls after a change. `count` is added to the dirty counter,
+/// which drives the save points. A command that adds nothing to it is not propagated.
 impl Keyspace {
     /// Reports a value that was edited through a reference: invalidates watches, writes the
     /// journal, and emits the event.
@@ -264,7 +287,7 @@ impl Keyspace {
         // Update the index of hashes with expiring fields. While it is empty, only `hexpire` can
         // add to it, so other events skip the lookup.
         if event == "hexpire" || !self.dbs[db].field_expiries().is_empty() {
-            self.note_fields(db, key);
+            self.reindex(db, key);
         }
         self.report_edit(db, key, None, count);
         self.effects.journal.narrow(PartKind::Fields, fields.clone());
@@ -280,7 +303,7 @@ impl Keyspace {
         members: &[&[u8]],
         count: u64,
     ) {
-        self.note_fields(db, key);
+        self.reindex(db, key);
         self.report_edit(db, key, None, count);
         self.effects.events.notify_fields(
             EventClass::SET,
@@ -316,19 +339,6 @@ impl Keyspace {
         self.effects.local.note(db, key.bytes);
         self.record_change_time(db, key);
     }
-}
-
-/// Reading the journal.
-impl Keyspace {
-    pub fn set_listening(&mut self, listener: Listeners, listens: bool) {
-        self.effects.journal.listeners.set(listener, listens);
-    }
-
-    /// Whether any index reads the journal. Only then is it useful to name the changed parts.
-    #[inline]
-    pub fn has_indexes(&self) -> bool {
-        self.effects.journal.has_indexes()
-    }
 
     /// Lets the indexes read [`KeyChanges::unindexed`], if there are any. The entries stay in the
     /// journal for the other listeners.
@@ -340,23 +350,5 @@ impl Keyspace {
             let changes = &mut self.effects.journal.changes;
             changes.indexed = changes.list.len();
         }
-    }
-
-    #[inline]
-    pub fn has_changes(&self) -> bool {
-        !self.effects.journal.changes.list.is_empty()
-    }
-
-    /// Empties the journal, after [`Keyspace::index_changes`]. The caller must pass the result to
-    /// the other listeners, and then to [`Keyspace::recycle_changes`].
-    pub fn take_changes(&mut self) -> KeyChanges {
-        std::mem::take(&mut self.effects.journal.changes)
-    }
-
-    /// Gives the buffers back to the journal, so that their allocations are reused.
-    pub fn recycle_changes(&mut self, mut taken: KeyChanges) {
-        assert!(!self.has_changes(), "listeners change no keys");
-        taken.clear();
-        self.effects.journal.changes = taken;
     }
 }

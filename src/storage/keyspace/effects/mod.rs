@@ -18,9 +18,10 @@ use self::events::{EventClass, Events};
 use self::garbage::{FreeMode, GarbageBin};
 use self::journal::{ChangeCause, Journal};
 use self::waiting::Waiting;
-use self::watched::Watched;
+use self::watched::{Replacement, Watched};
 use super::Key;
 use super::expiry::local::LocalKeys;
+use super::tables::db::Db;
 use crate::log::LogMark;
 use crate::value::{Record, ValueType};
 
@@ -51,24 +52,25 @@ pub struct KeyspaceStats {
     pub eviction_exceeded_since_us: Option<u64>,
 }
 
-/// Side effects of lookups and changes.
-pub(super) struct Effects {
+/// Side effects of lookups and changes. The keyspace adds to them, and the node configures and
+/// drains them.
+pub struct Effects {
     pub(super) stats: KeyspaceStats,
-    pub(super) events: Events,
+    pub events: Events,
     /// The keys that clients WATCH.
-    pub(super) watched: Watched,
+    pub watched: Watched,
     /// The changed keys, for client-side caching and search indexes.
-    pub(super) journal: Journal,
+    pub journal: Journal,
     /// The keys that clients have written to a writable replica, which must expire them itself.
-    pub(super) local: LocalKeys,
+    pub local: LocalKeys,
     /// The clients that are blocked on keys.
-    pub(super) waiting: Waiting,
+    pub waiting: Waiting,
     /// Removed data for the background thread to free.
-    pub(super) bin: GarbageBin,
+    pub bin: GarbageBin,
     /// The server's own removals, which must be propagated to replicas and the AOF.
-    pub(super) deletions: Deletions,
-    pub(super) lazy: LazyFree,
-    pub(super) removals: RemovalTimer,
+    pub deletions: Deletions,
+    pub lazy: LazyFree,
+    pub removals: RemovalTimer,
 }
 
 /// The slowest removals of single keys, in microseconds.
@@ -80,13 +82,24 @@ pub struct SlowestRemovals {
 
 /// Measures removals of keys for the latency monitor.
 #[derive(Default)]
-pub(super) struct RemovalTimer {
+pub struct RemovalTimer {
     /// Reads the monotonic clock. `None` while the latency monitor is off.
-    pub(super) clock_us: Option<fn() -> u64>,
-    pub(super) slowest: SlowestRemovals,
+    clock_us: Option<fn() -> u64>,
+    slowest: SlowestRemovals,
 }
 
 impl RemovalTimer {
+    /// Starts timing the removal of expired and evicted keys. `clock_us` reads the monotonic clock;
+    /// `None` stops the timing.
+    pub fn set_clock(&mut self, clock_us: Option<fn() -> u64>) {
+        self.clock_us = clock_us;
+    }
+
+    /// Returns the slowest removals since the last call.
+    pub fn take_slowest(&mut self) -> SlowestRemovals {
+        std::mem::take(&mut self.slowest)
+    }
+
     fn start(&self) -> Option<u64> {
         self.clock_us.map(|clock_us| clock_us())
     }
@@ -123,6 +136,12 @@ impl Effects {
             lazy: LazyFree::default(),
             removals: RemovalTimer::default(),
         }
+    }
+
+    pub fn reset_stats(&mut self) {
+        let eviction_exceeded_since_us = self.stats.eviction_exceeded_since_us;
+        self.stats = KeyspaceStats { eviction_exceeded_since_us, ..KeyspaceStats::default() };
+        self.bin.reset_stats();
     }
 
     /// Records that the running command has changed a key. `exists` says whether the key still
@@ -191,5 +210,28 @@ impl Effects {
         if old != new || new == ValueType::List {
             self.waiting.key_is(db, key.bytes, new);
         }
+    }
+
+    /// Updates the state of waiting and watching clients before database `index` is emptied or
+    /// replaced. Keys with an expiry before `clock` count as expired.
+    pub(super) fn replaced(&mut self, index: usize, old: &Db, new: Option<&Db>, clock: i64) {
+        self.waiting.replaced(index, |bytes| {
+            let key = old.key(bytes);
+            let kind = |db: &Db| db.get(&key).map(Record::kind);
+            (kind(old), new.and_then(kind))
+        });
+
+        if self.watched.is_empty() {
+            return;
+        }
+        self.watched.touch_all(index, |bytes| {
+            let key = old.key(bytes);
+            let successor = new.and_then(|new| new.get(&key));
+            Replacement {
+                existed: old.get(&key).is_some(),
+                exists: successor.is_some(),
+                expired: successor.is_some_and(|record| record.is_expired(clock)),
+            }
+        });
     }
 }

@@ -137,7 +137,7 @@ struct Waiter {
 /// Invariant: a queue has an entry with a client's ticket exactly if the client's `keys` contain
 /// the key of the queue. No queue is empty.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub struct Waiting {
     /// The index is the database.
     queues: Vec<Map<Queue>>,
     /// The entries of all queues, in one tree. Most queues have a single entry, so a tree per queue
@@ -179,8 +179,9 @@ impl Waiting {
         self.counts[MODULE.0] > 0
     }
 
-    /// Makes a client wait for some keys, behind all clients that already wait for them.
-    pub(crate) fn wait<'k>(
+    /// Makes a client wait for some keys, behind all clients that already wait for them. Commands
+    /// call `dispatch::Context::block_on` instead.
+    pub fn wait<'k>(
         &mut self,
         client: WaiterId,
         db: usize,
@@ -222,7 +223,7 @@ impl Waiting {
     }
 
     /// Removes a client from all its queues.
-    pub(crate) fn stop(&mut self, client: WaiterId) {
+    pub fn stop(&mut self, client: WaiterId) {
         let Some(Waiter { ticket, wait_for, db, keys }) = self.waiters.remove(&client) else {
             return;
         };
@@ -323,13 +324,15 @@ impl Waiting {
         }
     }
 
+    /// Whether a key with waiting clients has become ready or was removed.
     #[inline]
-    pub(crate) fn has_ready(&self) -> bool {
+    pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Takes the key that became ready first. From now on it can become ready again.
-    pub(crate) fn take_ready(&mut self) -> Option<(ReadyKey, WaiterCursor)> {
+    /// Takes the key that became ready first. From now on it can become ready again. Pass the
+    /// result to [`Keyspace::next_waiter`](crate::keyspace::Keyspace::next_waiter).
+    pub fn take_ready(&mut self) -> Option<(ReadyKey, WaiterCursor)> {
         let ready = self.ready.pop_front()?;
         self.ready.shrink_to(fitted_capacity(self.ready.len(), self.ready.capacity()));
         if let Some(queue) = self.queues[ready.db].get_mut(&ready.key) {
@@ -367,7 +370,7 @@ impl Waiting {
 
     /// Returns the number of keys with waiting clients, and how many of these keys have a client
     /// that their removal wakes.
-    pub(crate) fn keys(&self) -> (usize, usize) {
+    pub fn keys(&self) -> (usize, usize) {
         (self.queues.iter().map(Map::len).sum(), self.removal_queues)
     }
 

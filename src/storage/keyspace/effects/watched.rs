@@ -42,7 +42,7 @@ struct Watcher {
 /// Invariant: `watches[db][key]` has an entry for a client exactly if `watchers[client].keys`
 /// contains `(db, key)`. No inner map is empty.
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub struct Watched {
     /// For each database, the clients that watch each key.
     watches: Vec<BTreeMap<Box<[u8]>, Watches>>,
     watchers: BTreeMap<WatcherId, Watcher>,
@@ -75,8 +75,16 @@ impl Watched {
         watcher.keys.push((db, key.into()));
     }
 
-    /// Ends all watches of a client. Its next transaction can succeed again.
-    pub(crate) fn unwatch_all(&mut self, client: WatcherId) {
+    /// Ends all watches of a client (UNWATCH, EXEC, DISCARD, close). Its next transaction can
+    /// succeed again.
+    #[inline]
+    pub fn unwatch_all(&mut self, client: WatcherId) {
+        if !self.is_empty() {
+            self.remove_watcher(client);
+        }
+    }
+
+    fn remove_watcher(&mut self, client: WatcherId) {
         if let Some(watcher) = self.watchers.remove(&client) {
             self.dirty -= usize::from(watcher.dirty);
             self.remove_watches(client, &watcher.keys);
@@ -94,8 +102,10 @@ impl Watched {
         }
     }
 
-    /// Whether the client's transaction must fail because of a change since WATCH.
-    pub(crate) fn is_dirty(&self, client: WatcherId) -> bool {
+    /// Whether the client's transaction must fail because of a change since WATCH. Does not check
+    /// whether keys have expired.
+    #[inline]
+    pub fn is_dirty(&self, client: WatcherId) -> bool {
         self.watchers.get(&client).is_some_and(|watcher| watcher.dirty)
     }
 
@@ -108,7 +118,8 @@ impl Watched {
         })
     }
 
-    pub(crate) fn count(&self, client: WatcherId) -> usize {
+    /// Returns the number of keys that a client watches.
+    pub fn count(&self, client: WatcherId) -> usize {
         self.watchers.get(&client).map_or(0, |watcher| watcher.keys.len())
     }
 
@@ -160,7 +171,7 @@ impl Watched {
     }
 
     /// Returns the number of clients that still watch keys, and the number of watched keys.
-    pub(crate) fn totals(&self) -> (usize, usize) {
+    pub fn totals(&self) -> (usize, usize) {
         (self.watchers.len() - self.dirty, self.watches.iter().map(BTreeMap::len).sum())
     }
 

@@ -34,11 +34,6 @@ impl Keyspace {
         self.expiry_clock()
     }
 
-    /// Returns how many values in a database have fields that expire (INFO: subexpiry).
-    pub fn field_expiring_len(&self, db: usize) -> usize {
-        self.dbs[db].field_expiries().len()
-    }
-
     /// Removes expired fields of a value before it is read, if a read may remove them. One call
     /// may remove only some fields, so readers must skip expired fields. Reports `hexpired` or
     /// `sexpired`, and `del` if the last field was removed. Reports the key as changed.
@@ -100,13 +95,6 @@ impl Keyspace {
         }
     }
 
-    /// Must be called after fields that may expire were changed through a reference.
-    pub fn note_fields(&mut self, db: usize, key: &Key<'_>) {
-        if let Some(mut record) = self.lookup_again(db, key) {
-            record.update_lists();
-        }
-    }
-
     /// Removes some expired fields of a value. If no field is left, also removes the key.
     pub(in crate::keyspace) fn expire_fields(&mut self, db: usize, key: &Key<'_>) {
         let now_ms = self.now_ms;
@@ -157,45 +145,37 @@ impl Keyspace {
             self.effects.events.notify(EventClass::GENERIC, "del", db, key.bytes);
         }
     }
+}
 
-    /// Removes expired fields in a database until none is left or the time is up. Returns true if
-    /// the time was up first.
-    pub(in crate::keyspace) fn expire_fields_in_db(
-        &mut self,
-        db: usize,
-        time_is_up: impl Fn() -> bool,
-        index: IndexBatch<'_>,
-    ) -> bool {
-        // The number of index entries to pass over, because their slots are hidden.
-        let mut skipped = 0;
-        while let Some(due) = self.dbs[db].field_expiries().get(skipped)
-            && due.at_ms < self.now_ms
-        {
-            let before = self.effects.stats.expired_subkeys;
-            if self.is_hidden(due.hint.0) {
-                // This node does not serve the slot (`hidden.rs`), so the key stays in the index.
-                // The next cycle tries it again.
-                skipped += 1;
-            } else {
-                let name = self.dbs[db].listed_value(due).key().to_vec();
-                self.expire_fields(db, &self.key(&name));
-                index(self);
-            }
-
-            let stats = &mut self.effects.stats;
-            stats.expired_subkeys_active += stats.expired_subkeys - before;
-            if time_is_up() {
-                return true;
-            }
+/// Removes expired fields in a database until none is left or the time is up. Returns true if
+/// the time was up first.
+pub(super) fn expire_fields_in_db(
+    keyspace: &mut Keyspace,
+    db: usize,
+    time_is_up: impl Fn() -> bool,
+    index: IndexBatch<'_>,
+) -> bool {
+    // The number of index entries to pass over, because their slots are hidden.
+    let mut skipped = 0;
+    while let Some(due) = keyspace.dbs[db].field_expiries().get(skipped)
+        && due.at_ms < keyspace.now_ms
+    {
+        let before = keyspace.effects.stats.expired_subkeys;
+        if keyspace.hidden.contains(due.hint.0) {
+            // This node does not serve the slot (`hidden.rs`), so the key stays in the index.
+            // The next cycle tries it again.
+            skipped += 1;
+        } else {
+            let name = keyspace.dbs[db].listed_value(due).key().to_vec();
+            keyspace.expire_fields(db, &keyspace.key(&name));
+            index(keyspace);
         }
-        false
-    }
 
-    pub fn has_expiring_set_members(&self) -> bool {
-        self.dbs.iter().any(|db| db.expiring_sets() > 0)
+        let stats = &mut keyspace.effects.stats;
+        stats.expired_subkeys_active += stats.expired_subkeys - before;
+        if time_is_up() {
+            return true;
+        }
     }
-
-    pub fn has_expiring_fields(&self) -> bool {
-        self.dbs.iter().any(|db| !db.field_expiries().is_empty())
-    }
+    false
 }

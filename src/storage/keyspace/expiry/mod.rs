@@ -19,6 +19,9 @@ pub(super) mod streams;
 use base::io::budget::{TimeShare, TimeSlice};
 use base::limits::EXPIRE_SLICE_US;
 
+use self::fields::expire_fields_in_db;
+pub use self::local::{LocalKeys, expire_local_keys, schedule_local_keys};
+pub use self::streams::expire_idempotent_ids;
 use super::journal::IndexBatch;
 use super::tables::db::Db;
 use super::{ExpireMode, Keyspace};
@@ -75,9 +78,9 @@ impl ExpireEffort {
     }
 }
 
-/// The state of the active expiry between two slices.
+/// The active expiry of one keyspace, with its state between two slices.
 #[derive(Debug, Default)]
-pub(super) struct Expirer {
+pub struct ActiveExpiry {
     next_db: usize,
     /// The time budget left for the slow cycle in this period; 0 if the cycle has ended.
     slow_left_us: u64,
@@ -93,7 +96,7 @@ pub(super) struct Expirer {
     ends: Vec<usize>,
 }
 
-/// What one pass over the databases has found.
+/// What a cycle has found, in one database or in all.
 #[derive(Clone, Copy, Debug, Default)]
 struct CycleStats {
     sampled: usize,
@@ -101,109 +104,113 @@ struct CycleStats {
     time_is_up: bool,
 }
 
-impl Keyspace {
+impl ActiveExpiry {
     /// Begins a period of the slow cycle and runs its first slice. Called `hz` times per second.
     /// `clock_us` is the monotonic clock. Returns true if the cycle has more to do. Then
-    /// [`Keyspace::expire_between_turns`] should run soon.
-    pub fn expire_cycle(
+    /// [`ActiveExpiry::continue_cycle`] should run soon.
+    pub fn begin_cycle(
         &mut self,
+        keyspace: &mut Keyspace,
         effort: ExpireEffort,
         hz: u32,
         clock_us: impl Fn() -> u64,
         index: IndexBatch<'_>,
     ) -> bool {
-        if !self.expires_actively() {
+        if !may_remove_keys(keyspace) {
             return false;
         }
-        self.expirer.slow_left_us = effort.slow_us(hz);
-        self.slow_slice(effort, &clock_us, index)
+        self.slow_left_us = effort.slow_us(hz);
+        self.slow_slice(keyspace, effort, &clock_us, index)
     }
 
     /// Continues the slow cycle. If that has ended, runs a fast cycle provided that the last cycle
     /// reached its time limit or many of the sampled keys were expired. Called once per event-loop
-    /// iteration. Returns the same as [`Keyspace::expire_cycle`].
-    pub fn expire_between_turns(
+    /// iteration. Returns the same as [`ActiveExpiry::begin_cycle`].
+    pub fn continue_cycle(
         &mut self,
+        keyspace: &mut Keyspace,
         effort: ExpireEffort,
         clock_us: impl Fn() -> u64,
         index: IndexBatch<'_>,
     ) -> bool {
-        if !self.expires_actively() || !self.is_expiry_behind(effort) {
+        if !may_remove_keys(keyspace) || !self.is_behind(keyspace, effort) {
             return false;
         }
-        if self.expirer.slow_left_us > 0 {
-            return self.slow_slice(effort, &clock_us, index);
+        if self.slow_left_us > 0 {
+            return self.slow_slice(keyspace, effort, &clock_us, index);
         }
-        self.fast_cycle(effort, &clock_us, index);
+        self.fast_cycle(keyspace, effort, &clock_us, index);
         false
     }
 
-    /// Whether [`Keyspace::expire_between_turns`] may have work to do.
+    /// Whether [`ActiveExpiry::continue_cycle`] may have work to do.
     #[inline]
-    pub fn is_expiry_behind(&self, effort: ExpireEffort) -> bool {
-        let stale_percent = self.effects.stats.expired_stale_share * 100.0;
-        self.expirer.slow_left_us > 0
-            || self.expirer.time_capped
+    pub fn is_behind(&self, keyspace: &Keyspace, effort: ExpireEffort) -> bool {
+        let stale_percent = keyspace.effects.stats.expired_stale_share * 100.0;
+        self.slow_left_us > 0
+            || self.time_capped
             || stale_percent >= effort.acceptable_percent() as f64
     }
 
-    /// Whether active expiry has work for the next event-loop iteration.
+    /// Whether there is work for the next event-loop iteration, here or in [`expire_local_keys`].
     #[inline]
-    pub fn has_expiry_work(&self) -> bool {
-        (self.expirer.slow_left_us > 0 && self.expires_actively())
-            || (self.has_local_keys() && self.has_due_local_keys())
-    }
-
-    /// Whether active expiry may remove keys. It pauses while a snapshot has no room, because a
-    /// removal may make the snapshot copy the key.
-    fn expires_actively(&self) -> bool {
-        self.expire_mode == ExpireMode::Remove && !self.snapshot.is_full()
+    pub fn has_work(&self, keyspace: &Keyspace) -> bool {
+        let local = &keyspace.effects.local;
+        (self.slow_left_us > 0 && may_remove_keys(keyspace))
+            || (local.is_in_use() && !keyspace.snapshot.is_full() && local.has_due(keyspace.now_ms))
     }
 
     /// Runs one time slice of the slow cycle. Returns whether the cycle has more to do.
     fn slow_slice(
         &mut self,
+        keyspace: &mut Keyspace,
         effort: ExpireEffort,
         clock_us: &impl Fn() -> u64,
         index: IndexBatch<'_>,
     ) -> bool {
         let began_us = clock_us();
-        let slice_us = self.expirer.share.next_slice_us(began_us).max(EXPIRE_SLICE_US);
-        let limit_us = self.expirer.slow_left_us.min(slice_us);
-        let (cycle, elapsed_us) = self.timed_cycle(effort, limit_us, clock_us, index);
+        let slice_us = self.share.next_slice_us(began_us).max(EXPIRE_SLICE_US);
+        let limit_us = self.slow_left_us.min(slice_us);
+        let (cycle, elapsed_us) = self.timed_cycle(keyspace, effort, limit_us, clock_us, index);
 
-        let left_us = self.expirer.slow_left_us.saturating_sub(elapsed_us.max(1));
-        self.expirer.slow_left_us = if cycle.time_is_up { left_us } else { 0 };
-        self.expirer.time_capped = cycle.time_is_up;
+        let left_us = self.slow_left_us.saturating_sub(elapsed_us.max(1));
+        self.slow_left_us = if cycle.time_is_up { left_us } else { 0 };
+        self.time_capped = cycle.time_is_up;
         if !cycle.time_is_up {
-            self.expirer.share = TimeShare::default();
+            self.share = TimeShare::default();
         } else if left_us == 0 {
-            self.effects.stats.expired_time_cap_reached += 1;
+            keyspace.effects.stats.expired_time_cap_reached += 1;
         } else {
-            self.expirer.share.wait_from(began_us + elapsed_us);
+            self.share.wait_from(began_us + elapsed_us);
         }
-        self.expirer.slow_left_us > 0
+        self.slow_left_us > 0
     }
 
     /// Runs a fast cycle, unless the last one began less than twice its duration ago.
     fn fast_cycle(
         &mut self,
+        keyspace: &mut Keyspace,
         effort: ExpireEffort,
         clock_us: &impl Fn() -> u64,
         index: IndexBatch<'_>,
     ) {
         let now_us = clock_us();
         let pause_us = 2 * effort.fast_us();
-        if self.expirer.last_fast_us.is_some_and(|last| now_us < last + pause_us) {
+        if self.last_fast_us.is_some_and(|last| now_us < last + pause_us) {
             return;
         }
 
-        self.expirer.last_fast_us = Some(now_us);
-        let (cycle, _) =
-            self.timed_cycle(effort, effort.fast_us().min(EXPIRE_SLICE_US), clock_us, index);
-        self.expirer.time_capped = cycle.time_is_up;
+        self.last_fast_us = Some(now_us);
+        let (cycle, _) = self.timed_cycle(
+            keyspace,
+            effort,
+            effort.fast_us().min(EXPIRE_SLICE_US),
+            clock_us,
+            index,
+        );
+        self.time_capped = cycle.time_is_up;
         if cycle.time_is_up {
-            self.effects.stats.expired_time_cap_reached += 1;
+            keyspace.effects.stats.expired_time_cap_reached += 1;
         }
     }
 
@@ -211,27 +218,29 @@ impl Keyspace {
     /// duration.
     fn timed_cycle(
         &mut self,
+        keyspace: &mut Keyspace,
         effort: ExpireEffort,
         limit_us: u64,
         clock_us: &impl Fn() -> u64,
         index: IndexBatch<'_>,
     ) -> (CycleStats, u64) {
         let slice = TimeSlice::with_clock(clock_us, limit_us);
-        let db_count = self.dbs.len();
-        let dbs_to_visit =
-            if self.expirer.time_capped { db_count } else { db_count.min(DBS_PER_CYCLE) };
+        let db_count = keyspace.dbs.len();
+        let dbs_to_visit = if self.time_capped { db_count } else { db_count.min(DBS_PER_CYCLE) };
         let mut cycle = CycleStats::default();
 
         for _ in 0..dbs_to_visit {
             // The next cycle begins with the next database, so that all databases get the same
             // share of time.
-            let db = self.expirer.next_db % db_count;
-            self.expirer.next_db = db + 1;
+            let db = self.next_db % db_count;
+            self.next_db = db + 1;
             // Fields get half of the time, so that neither fields nor keys can use all of it.
             let has_due_fields =
-                self.expire_fields_in_db(db, || slice.elapsed_us() >= limit_us / 2, index);
-            self.expire_in_db(db, effort, &mut cycle, || slice.is_over(), index);
-            cycle.time_is_up |= has_due_fields;
+                expire_fields_in_db(keyspace, db, || slice.elapsed_us() >= limit_us / 2, index);
+            let in_db = self.expire_in_db(keyspace, db, effort, || slice.is_over(), index);
+            cycle.sampled += in_db.sampled;
+            cycle.expired += in_db.expired;
+            cycle.time_is_up = in_db.time_is_up || has_due_fields;
             if cycle.time_is_up {
                 break;
             }
@@ -243,7 +252,7 @@ impl Keyspace {
         };
 
         let elapsed_us = slice.elapsed_us();
-        let stats = &mut self.effects.stats;
+        let stats = &mut keyspace.effects.stats;
         stats.expire_cycle_us += elapsed_us;
         // An exponential moving average, with the same weights as in Redis.
         stats.expired_stale_share = share * 0.05 + stats.expired_stale_share * 0.95;
@@ -253,39 +262,41 @@ impl Keyspace {
     /// Repeats rounds in one database until few of the sampled keys are expired.
     fn expire_in_db(
         &mut self,
+        keyspace: &mut Keyspace,
         db: usize,
         effort: ExpireEffort,
-        cycle: &mut CycleStats,
         time_is_up: impl Fn() -> bool,
         index: IndexBatch<'_>,
-    ) {
+    ) -> CycleStats {
+        let mut cycle = CycleStats::default();
         loop {
-            let expiring = self.expires_len(db);
+            let expiring = keyspace.dbs[db].expires_len();
             if expiring == 0 {
-                self.dbs[db].avg_ttl = 0;
-                return;
+                keyspace.dbs[db].avg_ttl = 0;
+                return cycle;
             }
 
-            let (sampled, expired) = self.expire_round(db, expiring.min(effort.keys_per_round()));
+            let (sampled, expired) =
+                self.expire_round(keyspace, db, expiring.min(effort.keys_per_round()));
             cycle.sampled += sampled;
             cycle.expired += expired;
-            index(self);
+            index(keyspace);
             if time_is_up() {
                 cycle.time_is_up = true;
-                return;
+                return cycle;
             }
             if sampled > 0 && expired * 100 / sampled <= effort.acceptable_percent() {
-                return;
+                return cycle;
             }
         }
     }
 
     /// Samples about `keys` keys and removes the expired ones. Returns the number of sampled keys
     /// and of removed keys.
-    fn expire_round(&mut self, db: usize, keys: usize) -> (usize, usize) {
-        let now_ms = self.now_ms;
-        let Keyspace { dbs, expirer, .. } = self;
-        let (sampled, ttl) = expirer.collect(&mut dbs[db], keys, now_ms);
+    fn expire_round(&mut self, keyspace: &mut Keyspace, db: usize, keys: usize) -> (usize, usize) {
+        let now_ms = keyspace.now_ms;
+        let dbs = &mut keyspace.dbs;
+        let (sampled, ttl) = self.collect(&mut dbs[db], keys, now_ms);
         if let Some(average) = ttl {
             // A moving average in which the new sample has a weight of 2%, as in Redis.
             let before = dbs[db].avg_ttl;
@@ -293,31 +304,23 @@ impl Keyspace {
             dbs[db].avg_ttl = before / 50 * 49 + average / 50;
         }
 
-        let expired = self.expirer.ends.len();
-        let batch = std::mem::take(&mut self.expirer.batch);
-        let ends = std::mem::take(&mut self.expirer.ends);
+        let expired = self.ends.len();
+        let batch = std::mem::take(&mut self.batch);
+        let ends = std::mem::take(&mut self.ends);
         let mut start = 0;
         for &end in &ends {
-            let key = self.key(&batch[start..end]);
+            let key = keyspace.key(&batch[start..end]);
             start = end;
-            if let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) {
-                self.effects.expired(db, &key, removable.remove());
-                self.effects.stats.expired_keys_active += 1;
+            if let Some(removable) = keyspace.dbs[db].removable(&key, &mut keyspace.snapshot) {
+                keyspace.effects.expired(db, &key, removable.remove());
+                keyspace.effects.stats.expired_keys_active += 1;
             }
         }
-        self.expirer.batch = batch;
-        self.expirer.ends = ends;
+        self.batch = batch;
+        self.ends = ends;
         (sampled, expired)
     }
 
-    /// Returns the moving average of the time to live of a database's keys, in milliseconds (INFO:
-    /// avg_ttl).
-    pub fn avg_ttl_ms(&self, db: usize) -> i64 {
-        self.dbs[db].avg_ttl
-    }
-}
-
-impl Expirer {
     /// Collects expired keys from the next buckets into `batch`. Returns the number of sampled keys
     /// and the average time to live of those that have not expired.
     fn collect(&mut self, db: &mut Db, keys: usize, now_ms: i64) -> (usize, Option<i64>) {
@@ -346,4 +349,10 @@ impl Expirer {
         }
         (sampled, ttl_sum.checked_div(ttl_samples))
     }
+}
+
+/// Whether active expiry may remove keys. It pauses while a snapshot has no room, because a removal
+/// may make the snapshot copy the key.
+fn may_remove_keys(keyspace: &Keyspace) -> bool {
+    keyspace.expire_mode == ExpireMode::Remove && !keyspace.snapshot.is_full()
 }

@@ -28,6 +28,14 @@ impl StreamIndex {
         self.idempotent.is_empty() && self.released.is_empty()
     }
 
+    pub(crate) fn has_idempotent(&self) -> bool {
+        !self.idempotent.is_empty()
+    }
+
+    pub(crate) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
     /// Adds, updates or removes the entries of a record.
     pub(crate) fn note(&mut self, record: &Record) {
         let key = record.key();
@@ -57,64 +65,53 @@ impl StreamIndex {
 }
 
 impl Keyspace {
-    /// Must be called after the state of idempotent XADD has changed, or entries were released.
-    pub fn track_stream(&mut self, db: usize, key: &Key<'_>) {
-        if let Some(mut record) = self.lookup_again(db, key) {
-            record.update_lists();
-        }
-    }
-
     /// Must be called after pending entries of a stream were removed or given to a consumer.
     #[inline]
     pub fn track_pending_entries(&mut self, db: usize, key: &Key<'_>) {
         if self.dbs[db].streams().released.contains(key.bytes) {
-            self.track_stream(db, key);
+            self.reindex(db, key);
         }
     }
+}
 
-    pub fn has_idempotent_streams(&self) -> bool {
-        self.dbs.iter().any(|db| !db.streams().idempotent.is_empty())
+/// Removes expired idempotent IDs until none is left or the time is up. These removals are not
+/// propagated, so replicas call this function too.
+pub fn expire_idempotent_ids(keyspace: &mut Keyspace, time_is_up: impl Fn() -> bool) {
+    if keyspace.snapshot.is_full() {
+        return;
     }
 
-    pub fn has_released_entries(&self) -> bool {
-        self.dbs.iter().any(|db| !db.streams().released.is_empty())
-    }
-
-    /// Removes expired idempotent IDs until none is left or the time is up. These removals are not
-    /// propagated, so replicas call this function too.
-    pub fn expire_idempotent_ids(&mut self, time_is_up: impl Fn() -> bool) {
-        if self.snapshot.is_full() {
-            return;
-        }
-
-        for db in 0..self.dbs.len() {
-            let mut skipped = None;
-            while let Some(due) =
-                self.dbs[db].streams().idempotent.next_due(skipped.as_ref(), self.now_ms).cloned()
-            {
-                if !self.expire_ids_of(db, &self.key(&due.1)) {
-                    skipped = Some(due);
-                }
-                if time_is_up() {
-                    return;
-                }
+    for db in 0..keyspace.dbs.len() {
+        let mut skipped = None;
+        while let Some(due) = keyspace.dbs[db]
+            .streams()
+            .idempotent
+            .next_due(skipped.as_ref(), keyspace.now_ms)
+            .cloned()
+        {
+            let key = keyspace.key(&due.1);
+            if !expire_ids_of(keyspace, db, &key) {
+                skipped = Some(due);
+            }
+            if time_is_up() {
+                return;
             }
         }
     }
+}
 
-    /// Removes some expired IDs of one stream and reschedules it. Returns false if the key is
-    /// missing.
-    fn expire_ids_of(&mut self, db: usize, key: &Key<'_>) -> bool {
-        let Keyspace { dbs, snapshot, now_ms, .. } = self;
-        // The key may have expired, but it stays in the index until it is removed. With the time
-        // `i64::MIN`, no key counts as expired.
-        let Probe::Live(record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
-        if let Some(ValueMut::Stream(stream)) = record.into_boxed_mut() {
-            stream.expire_idempotent_ids(*now_ms as u64, FIELDS_EXPIRED_PER_STEP);
-        }
-        if let Probe::Live(mut record) = dbs[db].probe(key, i64::MIN, snapshot) {
-            record.update_lists();
-        }
-        true
+/// Removes some expired IDs of one stream and reschedules it. Returns false if the key is
+/// missing.
+fn expire_ids_of(keyspace: &mut Keyspace, db: usize, key: &Key<'_>) -> bool {
+    let Keyspace { dbs, snapshot, now_ms, .. } = keyspace;
+    // The key may have expired, but it stays in the index until it is removed. With the time
+    // `i64::MIN`, no key counts as expired.
+    let Probe::Live(record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
+    if let Some(ValueMut::Stream(stream)) = record.into_boxed_mut() {
+        stream.expire_idempotent_ids(*now_ms as u64, FIELDS_EXPIRED_PER_STEP);
     }
+    if let Probe::Live(mut record) = dbs[db].probe(key, i64::MIN, snapshot) {
+        record.update_lists();
+    }
+    true
 }

@@ -188,7 +188,7 @@ struct Walk {
 
 /// The state of the running snapshot, and the marks.
 #[derive(Default)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     /// The mark of new records and of records that the snapshot has. After a complete walk, all
     /// records have it.
     mark: SnapshotMark,
@@ -415,12 +415,12 @@ fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
 /// Begins, advances and cancels snapshots. Borrows the tables that the walk reads, and the garbage
 /// bin that frees the old elements preserved by frozen tables.
 pub struct Snapshotter<'a> {
-    snapshot: &'a mut Snapshot,
-    dbs: &'a mut [Db],
-    bin: &'a mut GarbageBin,
-    access: &'a Access,
-    cluster: bool,
-    sharding: Sharding,
+    pub(super) snapshot: &'a mut Snapshot,
+    pub(super) dbs: &'a mut [Db],
+    pub(super) bin: &'a mut GarbageBin,
+    pub(super) access: &'a Access,
+    pub(super) cluster: bool,
+    pub(super) sharding: Sharding,
 }
 
 impl<'a> Snapshotter<'a> {

@@ -29,6 +29,7 @@ use crate::keyspace::expiry::fields::{ExpiringValues, next_expiry};
 use crate::keyspace::expiry::streams::StreamIndex;
 use crate::keyspace::snapshot::Snapshot;
 use crate::value::Record;
+use crate::value::extension::KeyIndex;
 
 const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 /// The number of buckets that one step of the search for evictable keys visits.
@@ -97,6 +98,20 @@ impl Db {
         Db::new(self.slots, self.only_slot)
     }
 
+    /// Whether the name of a key decides its slot.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.slots > 1 && self.only_slot.is_none()
+    }
+
+    pub(super) fn is_hidden(&self, slot: Slot) -> bool {
+        self.hidden.as_ref().is_some_and(|hidden| hidden.contains(slot))
+    }
+
+    /// Hashes a key for a lookup in this database.
+    pub(crate) fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        Key::new(bytes, self.slots > 1)
+    }
+
     /// Returns the key with the slot that it has in this database.
     #[inline(always)]
     fn with_local_slot<'a>(&self, key: &Key<'a>) -> Key<'a> {
@@ -111,6 +126,27 @@ impl Db {
     #[inline]
     pub(crate) fn counts(&self, of: TableKind) -> &SlotCounts {
         self.counts.of(of)
+    }
+
+    /// Returns the number of keys that have an expiry.
+    #[inline]
+    pub fn expires_len(&self) -> usize {
+        self.counts.expires.total()
+    }
+
+    /// Returns the number of keys in a slot, even if it is hidden.
+    pub fn count_in_slot(&self, slot: Slot) -> usize {
+        self.counts.keys.in_slot(slot)
+    }
+
+    /// Returns how many values have fields that expire (INFO: subexpiry).
+    pub fn field_expiring_len(&self) -> usize {
+        self.counts.fields.len()
+    }
+
+    /// Returns the moving average of the keys' time to live (INFO: avg_ttl).
+    pub fn avg_ttl_ms(&self) -> i64 {
+        self.avg_ttl
     }
 
     /// The hashes and sets with elements that expire.
@@ -232,8 +268,10 @@ impl Db {
         self.tables.get_mut(key.slot.index())?.removable(key, (&mut self.counts, snapshot))
     }
 
-    pub(crate) fn key_indexes(&self) -> &KeyIndexes {
-        &self.counts.key_indexes
+    /// Returns a module's index, or `None` if it is empty. It also lists keys that have expired but
+    /// are still stored, and those of hidden slots.
+    pub fn key_index<T: KeyIndex>(&self) -> Option<&T> {
+        self.counts.key_indexes.get()
     }
 
     /// Takes out the indexes of the module types, so that [`Db::take_tables`] need not free them.
@@ -272,14 +310,15 @@ impl Db {
         Some(table)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
+    /// Iterates over all keys, including expired keys.
+    pub fn iter(&self) -> impl Iterator<Item = &Record> {
         audit::any_key(KeyAccess::Read);
         let next = |from| self.counts.keys.next_used(from);
         let slots = std::iter::successors(next(Slot(0)), move |slot| next(Slot(slot.0 + 1)));
         slots.flat_map(|slot| self.tables[slot.index()].iter())
     }
 
-    pub(crate) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
+    pub fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
         audit::any_key(KeyAccess::Read);
         self.table(slot).into_iter().flat_map(SlotTable::iter)
     }
@@ -301,8 +340,8 @@ impl Db {
         self.join_cursor(SlotFilter::Visible(of), slot, next)
     }
 
-    /// Works like [`Db::scan_bucket`] for all keys, also in hidden slots.
-    pub(crate) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+    /// Works like [`Db::scan`] for one bucket, but also visits hidden keys.
+    pub fn scan_stored(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
         let Some((slot, position)) = self.split_cursor(SlotFilter::Stored(None), cursor) else {
             return 0;
         };
@@ -551,37 +590,42 @@ impl Db {
         (total > 0).then(|| counts.slot_of_nth(rng.below(total) as usize))
     }
 
-    /// Prefetches the table of a key. This and the next two functions ignore `only_slot`. That
-    /// makes them useless in an unsharded database, but costs the other databases nothing.
+    /// First step of prefetching, which only saves time in cluster mode: prefetches the table of a
+    /// key. All three steps ignore `only_slot`. That makes them useless in an unsharded database,
+    /// but costs the other databases nothing.
     #[inline]
-    pub(crate) fn prefetch_table(&self, key: &Key<'_>) {
+    pub fn prefetch_table(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             prefetch(&raw const *table);
         }
     }
 
+    /// Second step: prefetches the bucket of the key.
     #[inline]
-    pub(crate) fn prefetch_bucket(&self, key: &Key<'_>) {
+    pub fn prefetch_bucket(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             table.prefetch_bucket(key.hash);
         }
     }
 
+    /// Last step, some time later: prefetches the record of the key.
     #[inline]
-    pub(crate) fn prefetch_record(&self, key: &Key<'_>) {
+    pub fn prefetch_record(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             table.prefetch_record(key.hash);
         }
     }
 
-    /// Returns the statistics of each slot's table.
-    pub(crate) fn table_stats(&self, of: TableKind) -> impl Iterator<Item = TableStats> {
-        self.tables.iter().map(move |table| table.stats(of))
+    /// Returns the statistics of each slot's table (DEBUG HTSTATS): first for all keys, then for
+    /// keys with an expiry.
+    pub fn table_stats(&self) -> [Vec<TableStats>; 2] {
+        let stats = |of| self.tables.iter().map(|table| table.stats(of)).collect();
+        [TableKind::Keys, TableKind::Expires].map(stats)
     }
 
     /// Returns the size in bytes of the key tables and of the expiry tables. The records do not
     /// count. The loop skips slots without keys, because their tables are empty.
-    pub(crate) fn table_bytes(&self) -> [usize; 2] {
+    pub fn table_bytes(&self) -> [usize; 2] {
         let Counts { keys, expires, .. } = &self.counts;
         // Each `SlotTable` holds both tables, so half of the vector counts for each.
         let vector_bytes = self.tables.capacity() * size_of::<SlotTable>() / 2;

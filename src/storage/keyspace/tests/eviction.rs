@@ -7,6 +7,7 @@ use base::limits::FREE_NOW_BYTES_MAX;
 use super::*;
 use crate::keyspace::eviction::{EvictionConfig, EvictionOutcome};
 use crate::keyspace::policy::EvictionOrder::{Lfu, Lrm, Lru, Random, Ttl};
+use crate::keyspace::policy::EvictionPolicies;
 use crate::keyspace::policy::EvictionPolicy::{self, Evict, NoEviction};
 use crate::keyspace::policy::EvictionScope::{AllKeys, Volatile};
 
@@ -20,7 +21,7 @@ const CONFIG: EvictionConfig =
 /// Sets the policies of database 0 and of the other databases.
 fn configure(keyspace: &mut Keyspace, [first, rest]: [EvictionPolicy; 2]) {
     let lfu = LfuSettings { log_factor: 1, decay_minutes: 1 };
-    keyspace.set_eviction_policies(EvictionPolicies::new(rest, [(0, first)]), lfu);
+    keyspace.access.configure(EvictionPolicies::new(rest, [(0, first)]), lfu);
 }
 
 fn evict_mixed(
@@ -49,7 +50,7 @@ fn filled(mut keyspace: Keyspace) -> Keyspace {
 
 fn left(keyspace: &Keyspace) -> BTreeSet<usize> {
     let number = |record: &Record| String::from_utf8_lossy(&record.key()[3..]).parse().unwrap();
-    keyspace.iter(0).map(number).collect()
+    keyspace.db(0).iter().map(number).collect()
 }
 
 fn touch(keyspace: &mut Keyspace, numbers: impl Iterator<Item = usize>) {
@@ -107,7 +108,7 @@ fn volatile_policies_spare_keys_without_expiry() {
         for keyspace in [standalone(), cluster()] {
             let mut keyspace = filled(keyspace);
             assert_eq!(evict(&mut keyspace, policy, LIMIT), EvictionOutcome::Failed);
-            assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (KEYS / 2, 0));
+            assert_eq!((keyspace.dbsize(0), keyspace.db(0).expires_len()), (KEYS / 2, 0));
         }
     }
 }
@@ -175,9 +176,9 @@ fn memory_that_the_helper_will_free_counts_as_free() {
     let policy = Evict(AllKeys, Random);
     assert_eq!(evict(&mut keyspace, policy, 2 * FREE_NOW_BYTES_MAX), EvictionOutcome::Enough);
     assert_eq!(keyspace.stats().evicted_keys, 0);
-    keyspace.flush(None, FreeMode::Lazily);
+    keyspace.bulk().flush(None, FreeMode::Lazily);
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::StillRunning);
-    keyspace.take_garbage().into_iter().for_each(drop);
+    keyspace.effects.bin.take().into_iter().for_each(drop);
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::Failed);
 }
 
@@ -187,7 +188,7 @@ fn eviction_breaks_watches_and_reports() {
     set(&mut keyspace, "a", "x", Expiry::None);
     let (client, key) = (WatcherId(1), keyspace.key(b"a"));
     keyspace.watch(0, &key, client);
-    keyspace.set_events(EventClass::EVICTED | EventClass::KEYEVENT);
+    keyspace.effects.events.set_classes(EventClass::EVICTED | EventClass::KEYEVENT);
     evict(&mut keyspace, Evict(AllKeys, Lru), 1);
     assert!(keyspace.is_watch_broken(client));
     let event = KeyspaceEvent { name: "evicted", db: 0, key: b"a"[..].into(), fields: vec![] };
@@ -305,15 +306,15 @@ fn the_index_of_blessed_keys_follows_random_changes() {
             0 | 1 => bless(&mut keyspace, number, rng.below(2) == 0),
             2 | 3 => _ = set(&mut keyspace, &name, "value", Expiry::None),
             4 | 5 => _ = set(&mut keyspace, &name, "value", after(1000)),
-            6 => _ = keyspace.flush_slot(0, key.slot, FreeMode::Now),
+            6 => _ = keyspace.bulk().flush_slot(0, key.slot, FreeMode::Now),
             7 => keyspace.set_hidden([key.slot].into_iter().collect()),
             8 => _ = keyspace.move_key((0, &key), (0, &keyspace.key(b"key0000"))),
             _ => {
-                let before = (keyspace.blessed_keys(), keyspace.hidden_keys());
+                let before = (keyspace.dbs().blessed_keys(), keyspace.dbs().hidden_keys());
                 let policy = Evict([AllKeys, Volatile][number % 2], Random);
-                let has_victim = keyspace.iter(0).any(|record| policy.may_evict(record));
+                let has_victim = keyspace.db(0).iter().any(|record| policy.may_evict(record));
                 assert_eq!(evict(&mut keyspace, policy, 1) == EvictionOutcome::Enough, has_victim);
-                assert_eq!((keyspace.blessed_keys(), keyspace.hidden_keys()), before);
+                assert_eq!((keyspace.dbs().blessed_keys(), keyspace.dbs().hidden_keys()), before);
             }
         }
     }
@@ -321,8 +322,8 @@ fn the_index_of_blessed_keys_follows_random_changes() {
     let mut scanned = 0;
     let mut next = Some((Slot(0), 0));
     while let Some(position) = next {
-        next = keyspace.scan_blessed(0, position, Slot(16383), 7, |_| scanned += 1);
+        next = keyspace.db(0).scan_blessed(position, Slot(16383), 7, |_| scanned += 1);
     }
-    let blessed = keyspace.iter(0).filter(|record| record.is_blessed()).count();
-    assert_eq!((scanned, keyspace.blessed_keys()), (blessed, blessed));
+    let blessed = keyspace.db(0).iter().filter(|record| record.is_blessed()).count();
+    assert_eq!((scanned, keyspace.dbs().blessed_keys()), (blessed, blessed));
 }

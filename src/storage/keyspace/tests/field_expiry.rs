@@ -7,7 +7,7 @@ use base::limits::FIELDS_EXPIRED_PER_STEP;
 use super::model::stored;
 use super::snapshot::{ToThread, collect};
 use super::*;
-use crate::keyspace::expiry::ExpireEffort;
+use crate::keyspace::expiry::{ActiveExpiry, ExpireEffort};
 use crate::keyspace::snapshot::WalkProgress;
 use crate::value::frozen::MemoryMeter;
 use crate::value::hash::HashLimits;
@@ -39,10 +39,11 @@ fn fields_of(keyspace: &Keyspace, name: &str) -> Option<usize> {
 }
 
 fn run_cron(keyspace: &mut Keyspace) {
+    let mut expiry = ActiveExpiry::default();
     let effort = ExpireEffort::new(1);
-    let mut more = keyspace.expire_cycle(effort, 10, || 0, &mut |_| {});
+    let mut more = expiry.begin_cycle(keyspace, effort, 10, || 0, &mut |_| {});
     while more {
-        more = keyspace.expire_between_turns(effort, || 0, &mut |_| {});
+        more = expiry.continue_cycle(keyspace, effort, || 0, &mut |_| {});
     }
 }
 
@@ -53,33 +54,33 @@ fn events(keyspace: &mut Keyspace) -> Vec<&'static str> {
 #[test]
 fn the_list_follows_the_keys() {
     for mut keyspace in [standalone(), cluster()] {
-        assert!(!keyspace.has_expiring_fields());
+        assert!(!keyspace.dbs().has_expiring_fields());
         insert(&mut keyspace, "plain", hash_of(3, |_| None));
-        assert_eq!(keyspace.field_expiring_len(0), 0);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 0);
         for name in ["a", "b", "c", "d", "e"] {
             insert(&mut keyspace, name, hash_of(3, |n| Some(100 + n as i64)));
         }
-        assert_eq!(keyspace.field_expiring_len(0), 5);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 5);
         let (a, b, c) = (keyspace.key(b"a"), keyspace.key(b"b"), keyspace.key(b"c"));
         assert!(keyspace.remove(0, &a, FreeMode::Now));
         keyspace.set(0, &b, NewValue::Int(1), Expiry::None);
-        assert_eq!(keyspace.field_expiring_len(0), 3);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 3);
         assert_eq!(keyspace.move_key((0, &c), (0, &a)), Some(ValueType::Hash));
-        assert_eq!(keyspace.field_expiring_len(0), 3);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 3);
         let copy = keyspace.peek(0, &a).expect("it is there").duplicate(b"b");
         keyspace.insert_record(0, 0, &b, copy);
-        assert_eq!(keyspace.field_expiring_len(0), 4);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 4);
         keyspace.set_expire(0, &a, Some(START_MS as i64 + 1));
-        assert_eq!(keyspace.field_expiring_len(0), 4);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 4);
         if keyspace.is_cluster() {
-            keyspace.flush_slot(0, a.slot, FreeMode::Now);
+            keyspace.bulk().flush_slot(0, a.slot, FreeMode::Now);
         } else {
             keyspace.set_now(START_MS + 2);
             assert!(keyspace.lookup_read(0, &a).is_none());
         }
-        assert_eq!(keyspace.field_expiring_len(0), 3);
-        keyspace.flush(Some(0), FreeMode::Now);
-        assert!(!keyspace.has_expiring_fields());
+        assert_eq!(keyspace.db(0).field_expiring_len(), 3);
+        keyspace.bulk().flush(Some(0), FreeMode::Now);
+        assert!(!keyspace.dbs().has_expiring_fields());
     }
 }
 
@@ -91,7 +92,7 @@ fn hashes_with_equal_deadlines_are_told_apart() {
         for (name, at_ms) in names.iter().zip(times) {
             insert(&mut keyspace, name, hash_of(1, |_| Some(at_ms)));
         }
-        assert_eq!(keyspace.field_expiring_len(0), 2);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 2);
         keyspace.set_now(START_MS + 5);
         run_cron(&mut keyspace);
         let left = names.each_ref().map(|name| fields_of(&keyspace, name).is_some());
@@ -109,25 +110,25 @@ fn changes_through_a_reference_are_noted() {
             Some(ValueMut::Hash(hash)) => assert!(hash.set_expiry(b"field:0", expire_at)),
             other => panic!("{other:?}"),
         }
-        keyspace.note_fields(0, &key);
+        keyspace.reindex(0, &key);
     };
     set_expiry(&mut keyspace, Some(START_MS as i64 + 5));
-    assert_eq!(keyspace.field_expiring_len(0), 1);
+    assert_eq!(keyspace.db(0).field_expiring_len(), 1);
     set_expiry(&mut keyspace, None);
-    assert_eq!(keyspace.field_expiring_len(0), 0);
+    assert_eq!(keyspace.db(0).field_expiring_len(), 0);
     set_expiry(&mut keyspace, Some(START_MS as i64 + 5));
     keyspace.set_now(START_MS + 5);
     run_cron(&mut keyspace);
     assert_eq!(fields_of(&keyspace, "h"), Some(2));
     keyspace.set_now(START_MS + 6);
     run_cron(&mut keyspace);
-    assert_eq!((fields_of(&keyspace, "h"), keyspace.field_expiring_len(0)), (Some(1), 0));
+    assert_eq!((fields_of(&keyspace, "h"), keyspace.db(0).field_expiring_len()), (Some(1), 0));
 }
 
 #[test]
 fn expired_fields_and_empty_hashes_are_removed() {
     for mut keyspace in [standalone(), cluster()] {
-        keyspace.set_events(EventClass::all());
+        keyspace.effects.events.set_classes(EventClass::all());
         let big = 3 * FIELDS_EXPIRED_PER_STEP;
         insert(&mut keyspace, "all", hash_of(big, |n| Some(n as i64 % 7)));
         insert(&mut keyspace, "half", hash_of(100, |n| (n % 2 == 0).then_some(3)));
@@ -139,7 +140,7 @@ fn expired_fields_and_empty_hashes_are_removed() {
         assert_eq!(fields_of(&keyspace, "half"), Some(50));
         assert_eq!(fields_of(&keyspace, "later"), Some(10));
         assert_eq!(keyspace.stats().expired_subkeys, (big + 50) as u64);
-        assert_eq!(keyspace.field_expiring_len(0), 1);
+        assert_eq!(keyspace.db(0).field_expiring_len(), 1);
         let mut names = events(&mut keyspace);
         names.sort_unstable();
         assert_eq!(names, ["del", "hexpired", "hexpired", "hexpired", "hexpired"]);

@@ -180,9 +180,9 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
         3..8 => _ = keyspace.move_key((db, &key), (other_db, &other)),
         8 => _ = keyspace.set_expire(db, &key, Some(START_MS as i64 + 1)),
         9 => _ = keyspace.set_expire(db, &key, Some(START_MS as i64 - 1)),
-        10 => keyspace.swap(0, 1),
-        11 if rng.below(3) == 0 => _ = keyspace.flush(Some(db), FreeMode::Now),
-        12 if keyspace.is_cluster() => _ = keyspace.flush_slot(db, key.slot, FreeMode::Now),
+        10 => keyspace.bulk().swap(0, 1),
+        11 if rng.below(3) == 0 => _ = keyspace.bulk().flush(Some(db), FreeMode::Now),
+        12 if keyspace.is_cluster() => _ = keyspace.bulk().flush_slot(db, key.slot, FreeMode::Now),
         13 => {
             _ = keyspace.defragmenter().run_slice(Mover::of_everything(), TimeSlice::begin(0), 1000)
         }
@@ -199,7 +199,7 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
             if edit(value.expect("a collection"), rng, times, grows) {
                 keyspace.remove(db, &key, FreeMode::Now);
             }
-            keyspace.note_fields(db, &key);
+            keyspace.reindex(db, &key);
         }
     }
 }
@@ -208,10 +208,11 @@ type Records = BTreeMap<(usize, Vec<u8>), Record>;
 
 fn records(keyspace: &Keyspace) -> Records {
     for db in 0..2 {
-        let expiring = keyspace.iter(db).filter_map(crate::keyspace::expiry::fields::next_expiry);
-        assert_eq!(keyspace.field_expiring_len(db), expiring.count());
+        let expiring =
+            keyspace.db(db).iter().filter_map(crate::keyspace::expiry::fields::next_expiry);
+        assert_eq!(keyspace.db(db).field_expiring_len(), expiring.count());
     }
-    let all = (0..2).flat_map(|db| keyspace.iter(db).map(move |record| (db, record)));
+    let all = (0..2).flat_map(|db| keyspace.db(db).iter().map(move |record| (db, record)));
     all.map(|(db, it)| ((db, it.key().to_vec()), it.duplicate(it.key()))).collect()
 }
 
@@ -271,7 +272,7 @@ proptest! {
                 }
             }
             assert_equal(&records(&pair[0]), &records(&pair[1]));
-            drop((parts, pair[0].take_garbage()));
+            drop((parts, pair[0].effects.bin.take()));
             prop_assert_eq!(meter.bytes(), 0);
         }
     }

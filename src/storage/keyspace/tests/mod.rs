@@ -67,13 +67,13 @@ fn an_expiry_is_kept_changed_or_dropped() {
         |keyspace: &Keyspace| keyspace.peek(0, &keyspace.key(b"a")).and_then(Record::expire_at);
     set(&mut keyspace, "a", "1", after(10));
     set(&mut keyspace, "a", "a longer value than the one before", Expiry::Keep);
-    assert_eq!((expire_at(&keyspace), keyspace.expires_len(0)), (Some(1_000_010), 1));
+    assert_eq!((expire_at(&keyspace), keyspace.db(0).expires_len()), (Some(1_000_010), 1));
     set(&mut keyspace, "a", "1", Expiry::None);
-    assert_eq!((expire_at(&keyspace), keyspace.expires_len(0)), (None, 0));
+    assert_eq!((expire_at(&keyspace), keyspace.db(0).expires_len()), (None, 0));
     let key = keyspace.key(b"a");
     assert!(keyspace.set_expire(0, &key, Some(1_000_020)));
     assert!(keyspace.set_int(0, &key, 5));
-    assert_eq!((expire_at(&keyspace), keyspace.expires_len(0)), (Some(1_000_020), 1));
+    assert_eq!((expire_at(&keyspace), keyspace.db(0).expires_len()), (Some(1_000_020), 1));
     keyspace.set_now(START_MS + 20);
     assert!(keyspace.exists(0, &key));
     keyspace.set_now(START_MS + 21);
@@ -137,7 +137,7 @@ fn a_hidden_key_is_overwritten() {
         assert!(keyspace.lookup_write(0, &key).is_none());
         write(&mut keyspace, &key);
         assert_eq!(get(&mut keyspace, "a").as_deref(), Some(&b"2"[..]));
-        assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (1, 0));
+        assert_eq!((keyspace.dbsize(0), keyspace.db(0).expires_len()), (1, 0));
         assert!(keyspace.is_watch_broken(client));
         assert_eq!(keyspace.stats().expired_keys, 0);
         assert!(keyspace.remove(0, &key, FreeMode::Now));
@@ -149,18 +149,19 @@ fn a_hidden_key_is_overwritten() {
 fn lookups_can_leave_out_side_effects() {
     let mut keyspace = standalone();
     set(&mut keyspace, "a", "1", Expiry::None);
-    keyspace.set_events(EventClass::all());
+    keyspace.effects.events.set_classes(EventClass::all());
     keyspace.set_now(START_MS + 5000);
     let (key, absent) = (keyspace.key(b"a"), keyspace.key(b"b"));
-    let idle = |keyspace: &Keyspace| keyspace.peek(0, &key).map(|record| keyspace.idle_ms(record));
+    let idle =
+        |keyspace: &Keyspace| keyspace.peek(0, &key).map(|record| keyspace.access.idle_ms(record));
     keyspace.lookup_read_with(0, &key, Lookup::NOTOUCH | Lookup::NOSTATS);
     keyspace.lookup_read_with(0, &absent, Lookup::NONOTIFY | Lookup::NOSTATS);
     assert_eq!((keyspace.stats().hits, keyspace.stats().misses), (0, 0));
     assert_eq!((idle(&keyspace), keyspace.take_events()), (Some(5000), vec![]));
-    keyspace.set_touching(false);
+    keyspace.access.set_touching(false);
     keyspace.lookup_write(0, &key);
     assert_eq!(idle(&keyspace), Some(5000));
-    keyspace.set_touching(true);
+    keyspace.access.set_touching(true);
     keyspace.lookup_read(0, &key);
     keyspace.lookup_read(0, &absent);
     assert_eq!((keyspace.stats().hits, keyspace.stats().misses), (1, 1));
@@ -176,7 +177,10 @@ fn events_are_kept_only_if_wanted() {
     };
     set(&mut keyspace, "a", "1", after(1));
     assert!(names(&mut keyspace).is_empty());
-    keyspace.set_events(EventClass::NEW | EventClass::EXPIRED | EventClass::KEYEVENT);
+    keyspace
+        .effects
+        .events
+        .set_classes(EventClass::NEW | EventClass::EXPIRED | EventClass::KEYEVENT);
     keyspace.set_now(START_MS + 2);
     set(&mut keyspace, "a", "1", after(100));
     set(&mut keyspace, "a", "2", after(100));
@@ -197,9 +201,9 @@ fn values_are_edited_in_place() {
     record.set_int(7);
     record.set_int(8);
     assert_eq!(record.into_ref().value(), ValueRef::Int(8));
-    assert_eq!(keyspace.expires_len(0), 1);
+    assert_eq!(keyspace.db(0).expires_len(), 1);
     assert!(keyspace.remove(0, &key, FreeMode::Now));
-    assert_eq!((keyspace.expires_len(0), keyspace.text_mut(0, &key)), (0, None));
+    assert_eq!((keyspace.db(0).expires_len(), keyspace.text_mut(0, &key)), (0, None));
 }
 
 #[test]
@@ -215,12 +219,12 @@ fn watches_break_on_any_change() {
             keyspace.signal_modified(0, key);
             true
         },
-        |keyspace, _| keyspace.flush(None, FreeMode::Now) > 0,
+        |keyspace, _| keyspace.bulk().flush(None, FreeMode::Now) > 0,
         |keyspace, _| {
-            keyspace.swap(0, 1);
+            keyspace.bulk().swap(0, 1);
             true
         },
-        |keyspace, key| keyspace.flush_slot(0, key.slot, FreeMode::Now) > 0,
+        |keyspace, key| keyspace.bulk().flush_slot(0, key.slot, FreeMode::Now) > 0,
     ];
     for change in changes {
         let mut keyspace = standalone();
@@ -231,8 +235,8 @@ fn watches_break_on_any_change() {
         set(&mut keyspace, "b", "x", Expiry::None);
         assert!(!keyspace.is_watch_broken(client));
         assert!(change(&mut keyspace, &key));
-        assert!(keyspace.is_watch_broken(client) && keyspace.is_watch_dirty(client));
-        keyspace.unwatch_all(client);
+        assert!(keyspace.is_watch_broken(client) && keyspace.effects.watched.is_dirty(client));
+        keyspace.effects.watched.unwatch_all(client);
         assert!(!keyspace.is_watch_broken(client));
     }
 }
@@ -246,8 +250,8 @@ fn watches_and_expiry() {
     keyspace.watch(0, &key, client);
     keyspace.set_now(START_MS + 11);
     // The key has expired since WATCH, but is not removed yet.
-    assert!(keyspace.is_watch_broken(client) && !keyspace.is_watch_dirty(client));
-    keyspace.unwatch_all(client);
+    assert!(keyspace.is_watch_broken(client) && !keyspace.effects.watched.is_dirty(client));
+    keyspace.effects.watched.unwatch_all(client);
 
     // The key had expired before WATCH. Removing it is not a change, but creating it again is.
     keyspace.watch(0, &key, client);
@@ -264,11 +268,11 @@ fn flush_and_swap_of_absent_keys_break_nothing() {
     let mut keyspace = standalone();
     let (client, key) = (WatcherId(9), keyspace.key(b"a"));
     keyspace.watch(0, &key, client);
-    keyspace.flush(Some(0), FreeMode::Now);
-    keyspace.swap(0, 1);
+    keyspace.bulk().flush(Some(0), FreeMode::Now);
+    keyspace.bulk().swap(0, 1);
     assert!(!keyspace.is_watch_broken(client));
     keyspace.set(1, &key, NewValue::Int(1), Expiry::None);
-    keyspace.swap(0, 1);
+    keyspace.bulk().swap(0, 1);
     assert!(keyspace.is_watch_broken(client) && keyspace.dbsize(0) == 1);
 }
 
@@ -278,18 +282,27 @@ fn garbage_is_counted_until_it_is_freed() {
     for i in 0..1000 {
         set(&mut keyspace, &format!("key{i}"), "x", after(1000));
     }
-    assert_eq!(keyspace.flush(None, FreeMode::Lazily), 1000);
-    assert_eq!((keyspace.lazyfree_pending_objects(), keyspace.lazyfreed_objects()), (1000, 0));
-    let garbage = keyspace.take_garbage();
+    assert_eq!(keyspace.bulk().flush(None, FreeMode::Lazily), 1000);
+    assert_eq!(
+        (keyspace.effects.bin.pending_objects(), keyspace.effects.bin.freed_objects()),
+        (1000, 0)
+    );
+    let garbage = keyspace.effects.bin.take();
     std::thread::spawn(move || garbage.into_iter().for_each(drop)).join().unwrap();
-    assert_eq!((keyspace.lazyfree_pending_objects(), keyspace.lazyfreed_objects()), (0, 1000));
-    keyspace.reset_stats();
-    assert_eq!(keyspace.lazyfreed_objects(), 0);
+    assert_eq!(
+        (keyspace.effects.bin.pending_objects(), keyspace.effects.bin.freed_objects()),
+        (0, 1000)
+    );
+    keyspace.effects.reset_stats();
+    assert_eq!(keyspace.effects.bin.freed_objects(), 0);
 
     // The loop itself frees a few small keys. Huge keys go to the background and are not
     // counted.
     set(&mut keyspace, "small", "x", Expiry::None);
-    assert_eq!((keyspace.flush(Some(0), FreeMode::Now), keyspace.take_garbage().len()), (1, 0));
+    assert_eq!(
+        (keyspace.bulk().flush(Some(0), FreeMode::Now), keyspace.effects.bin.take().len()),
+        (1, 0)
+    );
     let key = keyspace.key(b"huge");
     for free in [FreeMode::Now, FreeMode::Lazily] {
         keyspace.insert(
@@ -306,9 +319,9 @@ fn garbage_is_counted_until_it_is_freed() {
         NewValue::Owned(Value::String(vec![0; FREE_NOW_BYTES_MAX + 1].into())),
         None,
     );
-    keyspace.flush(None, FreeMode::Now);
-    assert_eq!(keyspace.take_garbage().len(), 3);
-    assert_eq!(keyspace.lazyfree_pending_objects(), 0);
+    keyspace.bulk().flush(None, FreeMode::Now);
+    assert_eq!(keyspace.effects.bin.take().len(), 3);
+    assert_eq!(keyspace.effects.bin.pending_objects(), 0);
 }
 
 #[test]
@@ -319,12 +332,15 @@ fn slots_of_a_cluster() {
     }
     let slot = keyspace.key(b"{tag1}").slot;
     assert_eq!(slot, Slot::of_key(b"tag1"));
-    assert_eq!((keyspace.count_in_slot(0, slot), keyspace.iter_slot(0, slot).count()), (167, 167));
-    assert_eq!(keyspace.count_in_slot(0, Slot(0)), 0);
-    assert_eq!(keyspace.flush_slot(0, slot, FreeMode::Now), 167);
-    assert_eq!((keyspace.dbsize(0), keyspace.expires_len(0)), (333, 333));
-    assert_eq!(keyspace.flush_slot(0, slot, FreeMode::Now), 0);
-    assert_eq!(keyspace.iter(0).count(), 333);
+    assert_eq!(
+        (keyspace.db(0).count_in_slot(slot), keyspace.db(0).iter_slot(slot).count()),
+        (167, 167)
+    );
+    assert_eq!(keyspace.db(0).count_in_slot(Slot(0)), 0);
+    assert_eq!(keyspace.bulk().flush_slot(0, slot, FreeMode::Now), 167);
+    assert_eq!((keyspace.dbsize(0), keyspace.db(0).expires_len()), (333, 333));
+    assert_eq!(keyspace.bulk().flush_slot(0, slot, FreeMode::Now), 0);
+    assert_eq!(keyspace.db(0).iter().count(), 333);
 }
 
 #[test]
@@ -338,7 +354,7 @@ fn scans_cover_everything_in_bounded_steps() {
         let mut calls = 0;
         loop {
             let mut visited = 0;
-            cursor = keyspace.scan(0, cursor, 10, |record| {
+            cursor = keyspace.db(0).scan(cursor, 10, |record| {
                 visited += 1;
                 assert!(seen.insert(record.key().to_vec()));
             });
@@ -356,7 +372,7 @@ fn scans_cover_everything_in_bounded_steps() {
         assert_eq!(seen.len(), 5000);
         assert!((100..=600).contains(&calls), "{calls}");
         for cursor in [1, 77, 1 << 20, u64::MAX, u64::MAX - 1] {
-            keyspace.scan(0, cursor, 10, |_| ());
+            keyspace.db(0).scan(cursor, 10, |_| ());
         }
     }
 }

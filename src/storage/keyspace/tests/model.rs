@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::START_MS;
 use crate::keyspace::eviction::EvictionConfig;
-use crate::keyspace::policy::{EvictionOrder, EvictionPolicy, EvictionScope};
+use crate::keyspace::policy::{EvictionOrder, EvictionPolicies, EvictionPolicy, EvictionScope};
 use crate::keyspace::*;
 use crate::value::hash::HashLimits;
 use crate::value::{Hash, Value, ValueMut, ValueRef};
@@ -199,24 +199,25 @@ impl Pair {
             }
             Op::ActiveExpire => {
                 let effort = expiry::ExpireEffort::new(10);
+                let mut expiry = expiry::ActiveExpiry::default();
                 for _ in 0..3 {
-                    self.keyspace.expire_cycle(effort, 10, || 0, &mut |_| {});
+                    expiry.begin_cycle(&mut self.keyspace, effort, 10, || 0, &mut |_| {});
                 }
             }
             Op::Evict => self.evict(),
             Op::Flush(true) => {
-                self.keyspace.flush(None, FreeMode::Lazily);
+                self.keyspace.bulk().flush(None, FreeMode::Lazily);
                 self.dbs = Default::default();
             }
             Op::FlushSlot(key) if self.keyspace.is_cluster() => {
                 let slot = Slot::of_key(&name(key));
                 let before = self.dbs[0].len();
                 self.dbs[0].retain(|key, _| Slot::of_key(key) != slot);
-                let flushed = self.keyspace.flush_slot(0, slot, FreeMode::Now);
+                let flushed = self.keyspace.bulk().flush_slot(0, slot, FreeMode::Now);
                 assert_eq!(flushed, before - self.dbs[0].len());
             }
             Op::Swap => {
-                self.keyspace.swap(0, 1);
+                self.keyspace.bulk().swap(0, 1);
                 self.dbs.swap(0, 1);
             }
             Op::Defrag(elements_max) => {
@@ -294,7 +295,7 @@ impl Pair {
             let Some(ValueMut::Hash(hash)) = record.into_boxed_mut() else { panic!("a hash") };
             hash.set(field, b"v", HashLimits::DEFAULT);
             hash.set_expiry(field, expire_at);
-            self.keyspace.note_fields(0, &key);
+            self.keyspace.reindex(0, &key);
         }
     }
 
@@ -339,13 +340,12 @@ impl Pair {
 
     fn evict(&mut self) {
         let policy = EvictionPolicy::Evict(EvictionScope::AllKeys, EvictionOrder::Lru);
-        self.keyspace
-            .set_eviction_policies(EvictionPolicies::new(policy, []), LfuSettings::default());
+        self.keyspace.access.configure(EvictionPolicies::new(policy, []), LfuSettings::default());
         let config =
             EvictionConfig { maxmemory: 1, keeps_all_keys: false, samples: 5, tenacity: 0 };
         let before = self.dbs.each_ref().map(BTreeMap::len).iter().sum::<usize>();
         // Garbage counts as free memory, so it would prevent the eviction.
-        drop(self.keyspace.take_garbage());
+        drop(self.keyspace.effects.bin.take());
         self.keyspace.eviction().run(&config, 2, || 0);
         let Pair { keyspace, dbs, .. } = self;
         for (db, model) in dbs.iter_mut().enumerate() {
@@ -386,13 +386,13 @@ impl Pair {
         for (db, model) in self.dbs.iter().enumerate() {
             let expiring = model.values().filter(|stored| stored.expire_at.is_some()).count();
             assert_eq!(self.keyspace.dbsize(db), model.len());
-            assert_eq!(self.keyspace.expires_len(db), expiring);
+            assert_eq!(self.keyspace.db(db).expires_len(), expiring);
             let has_expiring = |stored: &&Stored| match &stored.content {
                 Content::Text(_) => false,
                 Content::Fields(fields) => fields.values().any(Option::is_some),
             };
             let hashes = model.values().filter(has_expiring).count();
-            assert_eq!(self.keyspace.field_expiring_len(db), hashes);
+            assert_eq!(self.keyspace.db(db).field_expiring_len(), hashes);
             for (of, expected) in [(TableKind::Keys, model.len()), (TableKind::Expires, expiring)] {
                 let mut seen = 0;
                 let mut cursor = 0;

@@ -178,7 +178,7 @@ impl Scenario {
     fn sizes(&self) -> Vec<usize> {
         let size = |node| {
             self.inside(node, |server| {
-                server.core.keyspace.iter(0).map(|record| record.total_bytes()).sum()
+                server.core.keyspace.db(0).iter().map(|record| record.total_bytes()).sum()
             })
         };
         self.primaries().into_iter().map(size).collect()
