@@ -49,7 +49,7 @@ impl Client {
 
     /// Returns true if the client may query a failover group's nodes without authenticating.
     pub fn may_skip_auth(&self, config: &Config) -> bool {
-        self.is(ClientFlags::SENTINEL) && !config.sentinel_require_auth
+        self.is_sentinel() && !config.sentinel_require_auth
     }
 
     pub fn user_name<'a>(&self, acl: &'a Acl) -> &'a [u8] {
@@ -90,7 +90,7 @@ impl Client {
     /// Updates the flags. Returns false if the client must be closed, because its user was deleted,
     /// or because it never authenticated and still benefits from access that is now revoked.
     fn refresh_permissions(&mut self, acl: &Acl) -> bool {
-        if self.is(ClientFlags::PRIMARY) {
+        if self.is_primary() {
             return true;
         }
         if acl.get(self.user).is_none() {
@@ -106,8 +106,8 @@ impl Client {
 
     /// Whether the client receives data, or keeps state, because of its earlier requests.
     fn has_standing_access(&self) -> bool {
-        use ClientFlags as Flags;
-        self.is(Flags::PUBSUB | Flags::MONITOR | Flags::REPLICA | Flags::MULTI)
+        self.is(ClientFlags::PUBSUB | ClientFlags::MULTI)
+            || self.only_listens()
             || self.tracking.is_some()
             || self.blocked_command().is_some()
             || self.watched_bytes > 0
@@ -129,7 +129,7 @@ impl Clients {
     pub fn revoke_logins(&mut self, acl: &Acl, changed: &[UserId], since_ms: u64) {
         for client in self.slots.iter_mut().filter_map(|(_, slot)| slot.as_deref_mut()) {
             let Some(Login { user, credential, at_ms }) = client.login else { continue };
-            let is_outgoing = client.is(ClientFlags::PRIMARY | ClientFlags::EXPORTER);
+            let is_outgoing = client.is_primary() || client.is_exporter();
             let is_valid = at_ms < since_ms || is_outgoing || acl.accepts(user, credential);
             if is_valid || !changed.contains(&user) {
                 continue;
@@ -137,7 +137,7 @@ impl Clients {
 
             // An anonymous client stays connected, because its AUTH may be the next request.
             client.log_out(acl);
-            let is_node = client.is(ClientFlags::FORWARDED | ClientFlags::IMPORTER);
+            let is_node = client.is_link() || client.is_importer();
             if is_node || !matches!(credential, Credential::Anonymous) {
                 self.closed.push((client.id, CloseReason::PermissionsRevoked));
             }
@@ -162,7 +162,7 @@ impl Clients {
                 client.compute_permissions(acl);
                 return true;
             }
-            if client.is(ClientFlags::FORWARDED) {
+            if client.is_link() {
                 return client.renew_link(acl, env.config);
             }
             let pubsub =
@@ -190,7 +190,7 @@ impl Clients {
     /// do links, because they serve other users too.
     pub fn end_sessions(&mut self, users: &[UserId], running: Option<&mut Client>) {
         let must_end = |client: &Client| {
-            let is_exempt = client.user == UserId::DEFAULT || client.is(ClientFlags::FORWARDED);
+            let is_exempt = client.user == UserId::DEFAULT || client.is_link();
             !is_exempt && users.contains(&client.user)
         };
 

@@ -7,7 +7,7 @@
 
 use base::CommandId;
 use base::limits::KEPT_PUSHES_BYTES_MAX;
-use base::resp::{ArgsList, OwnedArgs, Protocol, Reply};
+use base::resp::{ArgsList, Error, OwnedArgs, Protocol, Reply};
 use base::slots::Slot;
 use bitflags::bitflags;
 use config::acl::UserId;
@@ -35,14 +35,40 @@ impl ClientId {
     }
 }
 
+/// What is at the other end of a connection. Only a `Regular` client can change its kind, by SYNC,
+/// PSYNC, CLIENT FORWARD or CLUSTER SYNCSLOTS.
+#[derive(Debug, Default)]
+pub enum ClientKind {
+    /// An application on the regular port or the Unix socket.
+    #[default]
+    Regular,
+    /// An application on `sentinel-port` or `sentinel-tls-port`.
+    Sentinel,
+    /// An application on `standalone-port` or `standalone-tls-port`.
+    Standalone,
+    /// A link from a proxy node, which acts on behalf of that node's clients.
+    Link(Box<ProxyLink>),
+    /// A replica, whose synchronization SYNC or PSYNC has begun.
+    Replica,
+    /// The connection to this node's primary.
+    Primary,
+    /// The client that replays the AOF. It has no connection.
+    Aof,
+    /// The source of an atomic slot migration to this node.
+    Importer,
+    /// The connection to the target of an atomic slot migration.
+    Exporter,
+}
+
 bitflags! {
-    /// Properties of a client, for the gates and CLIENT LIST.
+    /// The properties of a client that combine with several kinds and with each other.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct ClientFlags: u64 {
+    pub struct ClientFlags: u32 {
         /// The client is between MULTI and EXEC.
         const MULTI = 1 << 0;
         /// A command could not be queued, so EXEC will fail.
         const DIRTY_EXEC = 1 << 1;
+        /// The client receives all commands (MONITOR). Even a replica can ask for that.
         const MONITOR = 1 << 2;
         const UNIX_SOCKET = 1 << 3;
         /// The client is never closed because of maxmemory-clients (CLIENT NO-EVICT).
@@ -53,58 +79,44 @@ bitflags! {
         const AUTHENTICATED = 1 << 6;
         /// The client has authenticated, or connected while the default user needed no password.
         /// Later password changes do not affect it.
-        const LOGGED_IN = 1 << 28;
+        const LOGGED_IN = 1 << 7;
         /// Authenticated, and its user may run every request.
-        const UNRESTRICTED = 1 << 12;
-        const REPLY_OFF = 1 << 7;
+        const UNRESTRICTED = 1 << 8;
+        const REPLY_OFF = 1 << 9;
         /// CLIENT REPLY SKIP: the next command gets no reply.
-        const REPLY_SKIP_NEXT = 1 << 8;
+        const REPLY_SKIP_NEXT = 1 << 10;
         /// CLIENT REPLY SKIP: this command gets no reply.
-        const REPLY_SKIP = 1 << 9;
+        const REPLY_SKIP = 1 << 11;
         /// The connection closes after all replies are sent. No further request runs.
-        const CLOSE_AFTER_REPLY = 1 << 10;
+        const CLOSE_AFTER_REPLY = 1 << 12;
         /// The connection closes as soon as the running command ends.
-        const CLOSE_ASAP = 1 << 11;
+        const CLOSE_ASAP = 1 << 13;
         /// The client is connected from this machine.
         const LOOPBACK = 1 << 14;
         /// The client is in `WriteList::Replies`.
-        const PENDING_WRITE = 1 << 13;
+        const PENDING_WRITE = 1 << 15;
         /// ASKING: the next command or transaction may use a slot that is being imported.
-        const ASKING = 1 << 15;
+        const ASKING = 1 << 16;
         /// READONLY: a replica may serve reads for its primary.
-        const READONLY = 1 << 16;
-        /// The client is a replica: SYNC or PSYNC has begun its synchronization.
-        const REPLICA = 1 << 17;
+        const READONLY = 1 << 17;
         /// The client has a subscription.
         const PUBSUB = 1 << 18;
-        /// The client is the connection to this node's primary.
-        const PRIMARY = 1 << 19;
-        const TLS = 1 << 20;
+        const TLS = 1 << 19;
         /// The client is in `WriteList::Pushes`.
-        const PENDING_PUSH = 1 << 21;
+        const PENDING_PUSH = 1 << 20;
         /// The client is in the list of clients whose replies are held until a commit.
-        const HELD = 1 << 22;
+        const HELD = 1 << 21;
         /// The client is in the list of clients whose push messages are held until a commit.
-        const HELD_MESSAGES = 1 << 23;
-        /// The client is connected to `sentinel-port` or `sentinel-tls-port`.
-        const SENTINEL = 1 << 24;
-        /// The client is connected to `standalone-port` or `standalone-tls-port`.
-        const STANDALONE = 1 << 25;
+        const HELD_MESSAGES = 1 << 22;
         /// A replica outside of a cluster replies REDIRECT to this client (CLIENT CAPA).
-        const FOLLOWS_REDIRECT = 1 << 26;
+        const FOLLOWS_REDIRECT = 1 << 23;
         /// In `import-mode`, the client sees expired keys (CLIENT IMPORT-SOURCE).
-        const IMPORT_SOURCE = 1 << 27;
-        /// The client is the source of an atomic slot migration to this node.
-        const IMPORTER = 1 << 29;
-        /// The client is the connection to the target of an atomic slot migration.
-        const EXPORTER = 1 << 30;
-        /// The client is a link from a proxy node, and acts on behalf of that node's clients.
-        const FORWARDED = 1 << 31;
+        const IMPORT_SOURCE = 1 << 24;
         /// CHANGES APPLY is running a command of the standby's source.
-        const APPLYING = 1 << 32;
+        const APPLYING = 1 << 25;
         /// The client feeds this standby. Its requests carry whole transactions of the source, so
         /// like a primary, it is exempt from `client-query-buffer-limit` and `maxmemory-clients`.
-        const FOLLOWER = 1 << 33;
+        const FOLLOWER = 1 << 26;
     }
 }
 
@@ -299,6 +311,7 @@ pub struct Client {
     /// for the script.
     pub caller_protocol: Option<Protocol>,
     pub debug_mode: Option<DebugMode>,
+    pub kind: ClientKind,
     pub flags: ClientFlags,
     /// The client's ACL user, which is the default user until the client authenticates.
     pub user: UserId,
@@ -325,8 +338,6 @@ pub struct Client {
     pub transaction: Option<Box<Transaction>>,
     pub tracking: Option<Box<ClientTracking>>,
     pub fieldsets: Fieldsets,
-    /// Exists with the flag `FORWARDED`.
-    pub link: Option<Box<ProxyLink>>,
     /// On the standalone port and on a link: the slot of the watched keys.
     pub watched_slot: Option<Slot>,
     /// Whether the output is held back until all nodes know what the client listens to.
@@ -362,42 +373,111 @@ impl Client {
     /// The token of a client without a connection, such as the one that replays the AOF.
     pub const UNCONNECTED: usize = usize::MAX;
 
+    /// See [`ClientKind::Sentinel`].
+    #[inline]
+    pub fn is_sentinel(&self) -> bool {
+        matches!(self.kind, ClientKind::Sentinel)
+    }
+
+    /// See [`ClientKind::Standalone`].
+    #[inline]
+    pub fn is_standalone(&self) -> bool {
+        matches!(self.kind, ClientKind::Standalone)
+    }
+
+    /// See [`ClientKind::Link`].
+    #[inline]
+    pub fn is_link(&self) -> bool {
+        matches!(self.kind, ClientKind::Link(_))
+    }
+
+    /// See [`ClientKind::Replica`].
+    #[inline]
+    pub fn is_replica(&self) -> bool {
+        matches!(self.kind, ClientKind::Replica)
+    }
+
+    /// See [`ClientKind::Primary`].
+    #[inline]
+    pub fn is_primary(&self) -> bool {
+        matches!(self.kind, ClientKind::Primary)
+    }
+
+    /// See [`ClientKind::Importer`].
+    #[inline]
+    pub fn is_importer(&self) -> bool {
+        matches!(self.kind, ClientKind::Importer)
+    }
+
+    /// See [`ClientKind::Exporter`].
+    #[inline]
+    pub fn is_exporter(&self) -> bool {
+        matches!(self.kind, ClientKind::Exporter)
+    }
+
+    /// Whether the connection serves replication, slot migration or forwarding between two nodes.
+    pub fn is_other_node(&self) -> bool {
+        match self.kind {
+            ClientKind::Link(_)
+            | ClientKind::Replica
+            | ClientKind::Primary
+            | ClientKind::Importer
+            | ClientKind::Exporter => true,
+            ClientKind::Regular
+            | ClientKind::Sentinel
+            | ClientKind::Standalone
+            | ClientKind::Aof => false,
+        }
+    }
+
+    /// Whether the client only receives a stream, as a replica or after MONITOR.
+    #[inline]
+    pub fn only_listens(&self) -> bool {
+        self.is(ClientFlags::MONITOR) || self.is_replica()
+    }
+
+    /// Fails unless the client may become a replica, a link or the source of an import.
+    pub fn check_may_change_kind(&self) -> Result<(), Error> {
+        match self.kind {
+            ClientKind::Regular => Ok(()),
+            _ => Err(Error::err("Command is not valid on this kind of connection")),
+        }
+    }
+
     /// Returns true if the client runs commands from the primary or the AOF, which must never be
     /// refused (Redis: `mustObeyClient`).
     #[inline]
     pub fn must_obey(&self) -> bool {
-        self.is(ClientFlags::PRIMARY) || self.token == Client::UNCONNECTED
+        matches!(self.kind, ClientKind::Primary | ClientKind::Aof)
     }
 
     /// Returns true if this client's commands have already run, on this node or another. They must
     /// have the same effect again, regardless of this node's limits and clock.
     #[inline]
     pub fn replays(&self) -> bool {
-        self.must_obey() || self.is(ClientFlags::IMPORTER | ClientFlags::APPLYING)
+        self.must_obey() || self.is_importer() || self.is(ClientFlags::APPLYING)
     }
 
     /// Returns true if the client's requests arrive through a standalone port, either directly or
     /// over a link from a proxy node.
     #[inline]
     pub fn is_proxy_client(&self) -> bool {
-        self.is(ClientFlags::STANDALONE | ClientFlags::FORWARDED)
+        matches!(self.kind, ClientKind::Standalone | ClientKind::Link(_))
     }
 
     /// Returns the ID of the client that has sent the running request. That is this client, unless
     /// it is a link that acts for a client of a proxy node.
     #[inline]
     pub fn origin_id(&self) -> ClientId {
-        self.link.as_ref().and_then(|link| link.client).unwrap_or(self.id)
+        self.link().and_then(|link| link.client).unwrap_or(self.id)
     }
 
     /// Returns the argument that belongs to the client's port.
     pub(super) fn by_port<T>(&self, regular: T, sentinel: T, standalone: T) -> T {
-        if self.is(ClientFlags::SENTINEL) {
-            sentinel
-        } else if self.is(ClientFlags::STANDALONE) {
-            standalone
-        } else {
-            regular
+        match self.kind {
+            ClientKind::Sentinel => sentinel,
+            ClientKind::Standalone => standalone,
+            _ => regular,
         }
     }
 
@@ -499,10 +579,7 @@ impl Client {
     /// replica.
     #[inline]
     pub(super) fn takes_pushes(&self) -> bool {
-        const NEITHER: ClientFlags = ClientFlags::CLOSE_AFTER_REPLY
-            .union(ClientFlags::CLOSE_ASAP)
-            .union(ClientFlags::REPLICA);
-        !self.is(NEITHER)
+        !self.is(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP) && !self.is_replica()
     }
 
     /// Appends the pending push messages to the reply. Call this after a command.

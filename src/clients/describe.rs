@@ -100,8 +100,8 @@ impl Client {
 
         let tracking = self.tracking.as_deref();
         let letters = [
-            (self.is(ClientFlags::REPLICA), 'S'),
-            (self.is(ClientFlags::PRIMARY), 'M'),
+            (self.is_replica(), 'S'),
+            (self.is_primary(), 'M'),
             (self.is(ClientFlags::MONITOR), 'O'),
             (self.is(ClientFlags::PUBSUB), 'P'),
             (self.is(ClientFlags::MULTI), 'x'),
@@ -117,8 +117,8 @@ impl Client {
             (self.is(ClientFlags::NO_EVICT), 'e'),
             (self.is(ClientFlags::NO_TOUCH), 'T'),
             (self.is(ClientFlags::IMPORT_SOURCE), 'I'),
-            (self.is(ClientFlags::IMPORTER), 'i'),
-            (self.is(ClientFlags::EXPORTER), 'E'),
+            (self.is_importer(), 'i'),
+            (self.is_exporter(), 'E'),
         ];
 
         let set: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();

@@ -12,7 +12,7 @@ use base::limits::{
 use base::resp::Overflow;
 use config::{Config, OutputClass, OutputLimit};
 
-use super::client::{Blocked, ClientFlags};
+use super::client::{Blocked, ClientFlags, ClientKind};
 use super::link::BatchVerdict;
 use super::{Client, Clients, ClientsEnv, CloseReason};
 
@@ -43,7 +43,7 @@ impl Client {
     /// A cheap check that rules out most clients before the output limits are evaluated.
     #[inline]
     pub fn may_exceed_output_limits(&self) -> bool {
-        let is_ordinary = self.is(ClientFlags::AUTHENTICATED) && !self.is(ClientFlags::REPLICA);
+        let is_ordinary = self.is(ClientFlags::AUTHENTICATED) && !self.is_replica();
         let has_little = self.reply.output.sealed_bytes() == 0 && self.reply.overflow.is_none();
         !(is_ordinary && has_little && self.soft_limit_since_s.is_none())
     }
@@ -64,7 +64,7 @@ impl Client {
     /// Whether the output exceeds the limit of the client's class. As in Redis, the reply buffer
     /// does not count.
     pub(super) fn exceeds_class_limit(&mut self, env: &ClientsEnv<'_>) -> bool {
-        let class = match &self.link {
+        let class = match self.link() {
             // A feed serves all subscribers of a node, so one subscriber's limit would be too low.
             Some(link) if matches!(link.verdict, BatchVerdict::Feed) => OutputClass::Replica,
             // Any other link carries the replies of many clients, and the proxy node enforces the
@@ -87,7 +87,7 @@ impl Client {
 
     /// The class of output buffer limits (Redis: getClientType).
     pub fn output_class(&self) -> OutputClass {
-        if self.is(ClientFlags::REPLICA) {
+        if self.is_replica() {
             OutputClass::Replica
         } else if self.is(ClientFlags::PUBSUB) || self.reply.is_subscriber {
             OutputClass::Pubsub
@@ -99,17 +99,20 @@ impl Client {
     /// The memory that counts for `maxmemory-clients`, in bytes. 0 if the client may not be
     /// evicted, or is about to be closed.
     pub fn evictable_bytes(&self) -> usize {
-        let nodes = ClientFlags::PRIMARY | ClientFlags::IMPORTER | ClientFlags::EXPORTER;
-        let exempt =
-            ClientFlags::NO_EVICT | ClientFlags::FOLLOWER | nodes | ClientFlags::CLOSE_ASAP;
-        if self.is(exempt) { 0 } else { self.memory() }
+        let is_node =
+            matches!(self.kind, ClientKind::Primary | ClientKind::Importer | ClientKind::Exporter);
+        let exempt = ClientFlags::NO_EVICT | ClientFlags::FOLLOWER | ClientFlags::CLOSE_ASAP;
+        if is_node || self.is(exempt) { 0 } else { self.memory() }
     }
 
     /// Whether the client has been idle for longer than the directive `timeout` allows.
     pub fn is_timed_out(&self, config: &Config, now_ms: u64) -> bool {
         let timeout_ms = config.timeout as u64 * 1000;
-        let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
-        let is_exempt = self.is(listens | ClientFlags::IMPORTER | ClientFlags::FORWARDED)
+        let is_exempt = self.is(ClientFlags::MONITOR | ClientFlags::PUBSUB)
+            || matches!(
+                self.kind,
+                ClientKind::Replica | ClientKind::Importer | ClientKind::Link(_)
+            )
             || !matches!(self.blocked, None | Some(Blocked::Draining));
         timeout_ms > 0 && !is_exempt && now_ms.saturating_sub(self.active_ms) > timeout_ms
     }
@@ -182,7 +185,7 @@ impl Clients {
         let is_over_before_auth = !client.is(ClientFlags::AUTHENTICATED)
             && client.reply.output.pending() > UNAUTHENTICATED_OUTPUT_BYTES_MAX;
         if client.reply.overflow.is_some()
-            || (!client.is(ClientFlags::REPLICA | ClientFlags::EXPORTER)
+            || (!matches!(client.kind, ClientKind::Replica | ClientKind::Exporter)
                 && (client.exceeds_class_limit(env) || is_over_before_auth))
         {
             self.close_over_output_limit(env, client);

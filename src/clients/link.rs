@@ -9,7 +9,7 @@ use config::Config;
 use config::acl::{Acl, UserId};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::client::ClientFlags;
+use super::client::{ClientFlags, ClientKind};
 use super::{Client, ClientId};
 
 /// The state of a link. Every header resets all fields except `node_user`.
@@ -48,9 +48,25 @@ pub fn slots_digest(slots: &SlotSet) -> i64 {
 }
 
 impl Client {
+    /// Returns the state of the link, if the client is one.
+    #[inline]
+    pub fn link(&self) -> Option<&ProxyLink> {
+        match &self.kind {
+            ClientKind::Link(link) => Some(link),
+            _ => None,
+        }
+    }
+
+    pub fn link_mut(&mut self) -> Option<&mut ProxyLink> {
+        match &mut self.kind {
+            ClientKind::Link(link) => Some(link),
+            _ => None,
+        }
+    }
+
     /// Whether the client may act as any user.
     pub fn may_be_link(&self, acl: &Acl, config: &Config) -> bool {
-        acl.may_forward(self.link.as_ref().map_or(self.user, |link| link.node_user), config)
+        acl.may_forward(self.link().map_or(self.user, |link| link.node_user), config)
     }
 
     /// Starts a per-node batch. The impersonated client never counts as local, even if the link is.
@@ -60,23 +76,24 @@ impl Client {
         user: Result<UserId, Error>,
         address: &str,
     ) -> &mut ProxyLink {
-        let node_user = self.link.as_ref().map_or(self.user, |link| link.node_user);
-        self.flags -= ClientFlags::LOOPBACK | ClientFlags::UNIX_SOCKET;
-        self.flags |= ClientFlags::FORWARDED | ClientFlags::NO_EVICT;
-        self.authenticate_as(acl, *user.as_ref().unwrap_or(&UserId::NOBODY));
-
-        let link = self.link.get_or_insert_with(|| {
+        if !self.is_link() {
             self.name = Some(b"forwarding-link"[..].into());
-            Box::new(ProxyLink {
-                node_user,
+            self.kind = ClientKind::Link(Box::new(ProxyLink {
+                node_user: self.user,
                 address: String::new(),
                 client: None,
                 verdict: BatchVerdict::Runs,
                 slots: None,
                 has_scripts: false,
                 output_max: 0,
-            })
-        });
+            }));
+        }
+
+        self.flags -= ClientFlags::LOOPBACK | ClientFlags::UNIX_SOCKET;
+        self.flags |= ClientFlags::NO_EVICT;
+        self.authenticate_as(acl, *user.as_ref().unwrap_or(&UserId::NOBODY));
+
+        let link = self.link_mut().expect("the client is a link");
         address.clone_into(&mut link.address);
         link.verdict = match user {
             Ok(_) => BatchVerdict::Runs,
@@ -87,7 +104,7 @@ impl Client {
 
     /// The address of the client that has sent the running request.
     pub fn origin(&self) -> &str {
-        self.link.as_ref().map_or(&self.peer, |link| &link.address)
+        self.link().map_or(&self.peer, |link| &link.address)
     }
 
     /// Updates the link after users have changed. Returns false if it must be closed. If only the

@@ -62,7 +62,7 @@ pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
     for &id in &killed {
         if id == ctx.client.id {
             ctx.client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
-        } else if ctx.client.link.as_ref().is_some_and(|link| link.client == Some(id)) {
+        } else if ctx.client.link().is_some_and(|link| link.client == Some(id)) {
             proxy::close_after_batch(ctx.core, id);
         } else {
             ctx.core.tasks.push(Task::Close(id));
@@ -254,7 +254,7 @@ pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let id = ClientId(parse_i64(ctx.args.at(2))? as u64);
     // A link also carries this command for a single node, to unblock another link.
-    if ctx.client.is(ClientFlags::STANDALONE) {
+    if ctx.client.is_standalone() {
         check_cluster_wide(id)?;
     }
     if proxy::forward_unblock(ctx, id) {

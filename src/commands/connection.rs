@@ -88,7 +88,7 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let is_informed = || ctx.core.group_view().is_some_and(|view| view.is_informed);
-    if ctx.client.is(ClientFlags::SENTINEL) && !is_informed() {
+    if ctx.client.is_sentinel() && !is_informed() {
         // This node does not know the state of its group. Close the connection, because Lettuce
         // tries the next Sentinel only if the handshake fails, and other libraries would give up
         // after an error reply.
@@ -113,7 +113,7 @@ fn parse_protocol(version: &[u8]) -> Result<Protocol, Error> {
 /// cluster acts as one server there.
 fn reply_hello(ctx: &mut Context<'_>) {
     let mode = if ctx.shows_cluster() { "cluster" } else { "standalone" };
-    let is_sentinel = ctx.client.is(ClientFlags::SENTINEL);
+    let is_sentinel = ctx.client.is_sentinel();
     let is_replica = ctx.core.is_replica() && !ctx.client.is_proxy_client();
     let role: &[u8] = if is_replica { b"replica" } else { b"master" };
     let id = ctx.client.id.0;
@@ -154,11 +154,8 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let Some(text) = ctx.args.get(1).filter(|text| ctx.client.must_obey() && is_entry(text))
         && let Some(cluster) = &mut ctx.core.cluster
     {
-        let origin = if ctx.client.is(ClientFlags::PRIMARY) {
-            EntrySource::Primary
-        } else {
-            EntrySource::Files
-        };
+        let origin =
+            if ctx.client.is_primary() { EntrySource::Primary } else { EntrySource::Files };
         cluster.shard_log().apply_entry(text, origin, ctx.unit.now.ms());
         ctx.core.follow_hidden_slots();
     }
@@ -169,7 +166,7 @@ pub fn ping(ctx: &mut Context<'_>) -> Result<(), Error> {
             .map_err(|error| Error::err(format!("Invalid change feed entry: {error}")))?;
     }
 
-    if ctx.client.is(ClientFlags::PRIMARY)
+    if ctx.client.is_primary()
         && let Some(LogMark::Clock(unix_ms)) = ctx.args.get(1).and_then(LogMark::parse)
     {
         ctx.core.log.index_mut().note_replayed_clock(unix_ms);

@@ -9,7 +9,6 @@
 use base::glob;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use clients::client::ClientFlags;
 use cluster::shared::{ItemKind, ItemText, ItemValue};
 use engine::core::value_limits;
 use engine::dispatch::declare::*;
@@ -189,7 +188,7 @@ fn delete(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let mut libraries = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
-    if ctx.client.is(ClientFlags::IMPORTER) && libraries.all(|(known, _)| known != name) {
+    if ctx.client.is_importer() && libraries.all(|(known, _)| known != name) {
         // Another migration source has already sent the same deletion.
         return Ok(());
     }

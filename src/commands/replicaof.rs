@@ -2,7 +2,6 @@
 
 use base::resp::Error;
 use base::resp::cursor::parse_i64;
-use clients::client::ClientFlags;
 use config::ReplicaOf;
 use engine::dispatch::Context;
 use engine::dispatch::declare::*;
@@ -29,7 +28,7 @@ pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
-    if ctx.client.is(ClientFlags::REPLICA) {
+    if ctx.client.is_replica() {
         return Err(Error::err("Command is not valid when client is a replica."));
     }
     let port = u16::try_from(parse_i64(port)?).map_err(|_| Error::err("Invalid master port"))?;

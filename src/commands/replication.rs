@@ -4,7 +4,7 @@ use base::limits::NODE_NAME_BYTES_MAX;
 use base::resp::Error;
 use base::resp::cursor::{parse_i64, parse_range};
 use base::text::split_args;
-use clients::client::{Acks, ClientFlags, Deadline};
+use clients::client::{Acks, Deadline};
 use clients::pause::PauseBy;
 use cluster::NodeId;
 use consensus::shard::Term;
@@ -50,9 +50,10 @@ fn synchronize(
     request: Option<PsyncRequest>,
     is_promoted: bool,
 ) -> Result<(), Error> {
-    if ctx.client.is(ClientFlags::REPLICA) {
+    if ctx.client.is_replica() {
         return Ok(());
     }
+    ctx.client.check_may_change_kind()?;
     if ctx.core.replication.is_failing_over() {
         return Err(Error::Custom("NOMASTERLINK Can't SYNC while failing over".into()));
     }
@@ -111,7 +112,7 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 acknowledge(ctx, index);
                 return Ok(());
             }
-            b"expire" if ctx.client.is(ClientFlags::REPLICA) => {
+            b"expire" if ctx.client.is_replica() => {
                 expire_for_replica(ctx, index);
                 return Ok(());
             }
@@ -300,7 +301,7 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
 
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     match ctx.core.replication.link_state_name() {
-        _ if ctx.client.is(ClientFlags::SENTINEL) => super::sentinel::role(ctx),
+        _ if ctx.client.is_sentinel() => super::sentinel::role(ctx),
         Some(state) if !ctx.client.is_proxy_client() => role_of_replica(ctx, state),
         Some(_) | None => role_of_primary(ctx),
     }

@@ -96,7 +96,7 @@ fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: FreeMode) {
 
 /// INFO [section ...]
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.client.is(ClientFlags::SENTINEL) {
+    if ctx.client.is_sentinel() {
         super::sentinel::info(ctx);
         return Ok(());
     }
@@ -106,10 +106,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.core.memory.update_peak(ctx.core.now.unix_s());
     }
 
-    if ctx.client.is(ClientFlags::STANDALONE)
-        && ctx.is_alone()
-        && proxy::forward_info(ctx, sections)
-    {
+    if ctx.client.is_standalone() && ctx.is_alone() && proxy::forward_info(ctx, sections) {
         return Ok(());
     }
 

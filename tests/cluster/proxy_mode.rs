@@ -289,6 +289,14 @@ fn subscribers_get_the_events_of_all_shards_once() {
 }
 
 #[test]
+fn a_link_cannot_become_a_replica() {
+    let [entry, _owner] = pair(&[]);
+    let forward = "CLIENT FORWARD default 0 2 10.0.0.1:5";
+    let refusal = "(error) ERR Command is not valid on this kind of connection";
+    pipeline(&mut entry.connect(), &[(forward, ""), ("SYNC", refusal), ("PING", "PONG")]);
+}
+
+#[test]
 fn no_user_gains_a_right() {
     let [entry, owner] = pair(&[("enable-debug-command", "local")]);
     let forward = "CLIENT FORWARD default 0 2 10.0.0.1:5";

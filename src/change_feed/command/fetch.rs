@@ -118,7 +118,7 @@ impl FetchAnswer {
 /// Implements CHANGES FETCH.
 pub fn serve_fetch(ctx: &mut Context<'_>) -> Result<(), Error> {
     // Unlike a cursor, the end of a span is trusted.
-    if ctx.client.link.is_none() || !ctx.is_alone() {
+    if !ctx.client.is_link() || !ctx.is_alone() {
         return Err(Error::err("Only the nodes of a cluster use CHANGES FETCH. See CHANGES READ"));
     }
     ctx.check_may_run(READ_COMMAND, ctx.args)?;

@@ -201,7 +201,7 @@ impl Clients {
     /// Returns the client's number of subscriptions, for the reply.
     pub fn subscribe(&mut self, client: &mut Client, kind: SubscriptionKind, name: &[u8]) -> usize {
         let is_new = self.pubsub_mut(client).subscribe(client.token, kind, name);
-        if is_new && client.is(ClientFlags::STANDALONE) {
+        if is_new && client.is_standalone() {
             self.interests.add(kind.into(), name);
         }
         self.count_subscriptions(client).in_replies(kind)
@@ -215,7 +215,7 @@ impl Clients {
         name: &[u8],
     ) -> usize {
         let existed = self.pubsub_mut(client).unsubscribe(client.token, kind, name);
-        if existed && client.is(ClientFlags::STANDALONE) {
+        if existed && client.is_standalone() {
             self.interests.remove(kind.into(), name);
         }
         self.count_subscriptions(client).in_replies(kind)
@@ -229,7 +229,7 @@ impl Clients {
     ) -> (Option<Name>, usize) {
         let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
         if let Some(name) = &name
-            && client.is(ClientFlags::STANDALONE)
+            && client.is_standalone()
         {
             self.interests.remove(kind.into(), name);
         }

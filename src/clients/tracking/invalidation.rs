@@ -144,7 +144,7 @@ impl Clients {
     /// trackingInvalidateKeysOnFlush).
     fn invalidate_all(&mut self, env: &ClientsEnv<'_>, running: RunningClient<'_, '_>) {
         let clients = self.in_order(running.as_deref());
-        let tracking = clients.filter(|client| client.tracking.is_some() && client.link.is_none());
+        let tracking = clients.filter(|client| client.tracking.is_some() && !client.is_link());
         let ids: Vec<ClientId> = tracking.map(|client| client.id).collect();
         let mut notice = Notice::new(Changed::All);
         for id in ids {

@@ -24,7 +24,6 @@ pub use proxied::EarlyInvalidations;
 use storage::keyspace::{Keyspace, Listeners};
 use table::TrackingTable;
 
-use super::client::ClientFlags;
 use super::interests::InterestKind;
 use super::{Client, ClientId, Clients, ClientsEnv};
 
@@ -195,7 +194,7 @@ impl Clients {
         keyspace: &mut Keyspace,
         mut settings: ClientTracking,
     ) {
-        let is_standalone = client.is(ClientFlags::STANDALONE);
+        let is_standalone = client.is_standalone();
         let old_mode = client.tracking.take().map(|old| old.mode);
         let had_prefix = |prefix: &[u8]| match &old_mode {
             Some(TrackingMode::Broadcast(old)) => old.contains(prefix),
@@ -229,7 +228,7 @@ impl Clients {
     /// table until they change.
     pub fn disable_tracking(&mut self, client: &mut Client, keyspace: &mut Keyspace) {
         let Some(settings) = client.tracking.take() else { return };
-        let is_standalone = client.is(ClientFlags::STANDALONE);
+        let is_standalone = client.is_standalone();
         if let TrackingMode::Broadcast(prefixes) = &settings.mode {
             for prefix in prefixes {
                 if is_standalone {

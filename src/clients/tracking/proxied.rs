@@ -161,7 +161,7 @@ impl Clients {
     ) -> bool {
         let record = FeedRecord::Invalidate { reader, key };
         if let Some(link) = running
-            && link.link.is_some()
+            && link.is_link()
             && link.origin_id() == reader
             && let Some(settings) = &link.tracking
         {

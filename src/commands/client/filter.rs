@@ -133,9 +133,7 @@ impl<'a> ClientFilter<'a> {
         // In proxy mode, the cluster acts as one server, which has no connections between nodes.
         let caller_id = caller.origin_id();
         if caller.is_proxy_client() {
-            let replication = ClientFlags::PRIMARY | ClientFlags::REPLICA;
-            let migration = ClientFlags::IMPORTER | ClientFlags::EXPORTER;
-            clients.retain(|client| !client.is(ClientFlags::FORWARDED | replication | migration));
+            clients.retain(|client| !client.is_other_node());
         }
 
         clients.retain(|client| {
@@ -300,7 +298,7 @@ impl ClientType {
     /// Returns the type of a client. As in Redis, a client that runs MONITOR does not count as a
     /// replica.
     fn of(client: &Client) -> Self {
-        if client.is(ClientFlags::PRIMARY) {
+        if client.is_primary() {
             return ClientType::Primary;
         }
         match client.output_class() {

@@ -10,7 +10,7 @@ use base::resp::cursor::parse_i64;
 use base::resp::{Cursor, Error, Reply};
 use base::slots::Slot;
 use base::text::error_text;
-use clients::client::{Blocked, ClientFlags};
+use clients::client::{Blocked, ClientFlags, ClientKind};
 use cluster::{Cluster, MigrationId, NodeId, NodeIndex, SlotImport, SlotSet, slots_of_ranges};
 use engine::core::Core;
 use engine::dispatch::Context;
@@ -328,7 +328,7 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     cluster(ctx)?;
-    if ctx.client.is(ClientFlags::IMPORTER) {
+    if ctx.client.is_importer() {
         let client = &mut *ctx.client;
         let args = ctx.args;
         ctx.core.with_migrations(|migrations, env| migrations.on_source_message(client, args, env));
@@ -381,6 +381,7 @@ impl<'a> SyncSlotsArgs<'a> {
 ///
 /// Makes the connection the source of an import. It gets no reply after this one.
 fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
+    ctx.client.check_may_change_kind()?;
     let cluster = cluster(ctx)?;
     check_target(cluster)?;
     let SyncSlotsArgs { source: Some(source), id: Some(id), slots: Some(slots), state: None } =
@@ -409,7 +410,8 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
         migrations.begin_import(id, source, slots, client.id, env)
     });
     client.reply.ok();
-    client.flags |= ClientFlags::IMPORTER | ClientFlags::REPLY_OFF;
+    client.kind = ClientKind::Importer;
+    client.flags |= ClientFlags::REPLY_OFF;
     client.update_mute();
     client.blocked = Some(Blocked::Migration);
     Ok(())
@@ -419,7 +421,7 @@ fn establish(ctx: &mut Context<'_>, words: Cursor<'_>) -> Result<(), Error> {
 /// begun or ended. Redis 8's subcommands are ignored, and so is everything from the AOF, which is
 /// older than nodes.conf.
 fn follow_primary(ctx: &mut Context<'_>) {
-    let is_from_primary = ctx.client.is(ClientFlags::PRIMARY);
+    let is_from_primary = ctx.client.is_primary();
     let parsed =
         if is_from_primary { SyncSlotsArgs::parse(ctx.cursor(FIRST + 1)).ok() } else { None };
 

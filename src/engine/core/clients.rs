@@ -107,7 +107,7 @@ impl Core {
     pub fn check_output_limits(&mut self, token: usize) {
         self.with_clients(|clients, env| clients.check_output_limits(env, token));
         let Some(client) = self.clients.get(token) else { return };
-        if client.is(ClientFlags::REPLICA)
+        if client.is_replica()
             && let Some(mut client) = self.clients.take(token)
         {
             if self.is_replica_over_limit(&mut client) {

@@ -110,9 +110,10 @@ impl Group {
 /// Closes the clients that have connected after `since_ms`, so that they ask a Sentinel again.
 #[cold]
 fn dismiss_clients(clients: &mut Clients, tasks: &mut Vec<Task>, since_ms: u64) {
-    use ClientFlags as Flags;
     let stays = |client: &Client| {
-        client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
+        client.is_sentinel()
+            || client.is_primary()
+            || client.only_listens()
             || client.is_proxy_client()
             || client.created_ms <= since_ms
             || matches!(client.blocked, Some(Blocked::Shutdown))
@@ -127,7 +128,7 @@ fn dismiss_clients(clients: &mut Clients, tasks: &mut Vec<Task>, since_ms: u64) 
     for token in tokens {
         let Some(client) = clients.get_mut(token) else { continue };
         // Clients still get the replies to the commands that have run.
-        client.flags |= Flags::CLOSE_AFTER_REPLY;
+        client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
         if client.reply.output.pending() == 0 {
             tasks.push(Task::Close(client.id));
         } else {

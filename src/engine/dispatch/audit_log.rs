@@ -87,7 +87,7 @@ fn describe_caller(ctx: &Context<'_>) -> String {
     let mut caller = format!("user={user} addr={address} db={}", client.db);
 
     // The proxy node is the only witness of the original address.
-    if client.link.is_some() {
+    if client.is_link() {
         caller += &format!(" proxy={}", client.peer.as_bytes().escape_ascii());
     }
     match ctx.unit.actor {

@@ -24,8 +24,7 @@ pub(super) fn must_wait(
     entry: &Registered,
     args: Args<'_>,
 ) -> bool {
-    let only_listens = client.is(ClientFlags::MONITOR | ClientFlags::REPLICA);
-    if only_listens || client.replays() || !core.has_consistent_data() {
+    if client.only_listens() || client.replays() || !core.has_consistent_data() {
         return false;
     }
 

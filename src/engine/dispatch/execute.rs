@@ -301,7 +301,7 @@ fn process_unknown(
     args: Args<'_>,
 ) -> RequestOutcome {
     // The gates confine an importer to the keys of its slots, which would not stop a FLUSHALL.
-    if client.is(ClientFlags::IMPORTER)
+    if client.is_importer()
         && let Some(entry) = table.lookup_logged(args)
         && (entry.first_key(args).is_some() || entry.command.is_log_framing())
     {
@@ -375,7 +375,7 @@ pub fn reply_error(core: &mut Core, client: &mut Client, error: &Error) {
     core.health.note_error(error, core.now.ms());
     if client.must_obey() {
         note_divergence(core, client, error);
-    } else if client.is(ClientFlags::IMPORTER) {
+    } else if client.is_importer() {
         core.fail_import(client.id, &describe_failure(core, client, error));
     } else if client.is(ClientFlags::APPLYING) {
         core.apply_failure = Some(describe_failure(core, client, error));
@@ -399,7 +399,7 @@ fn describe_failure(core: &Core, client: &Client, error: &Error) -> String {
 #[cold]
 fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
     let command = client.last_command.map_or("<unknown>", |id| core.command_name(id));
-    let is_replica = client.is(ClientFlags::PRIMARY);
+    let is_replica = client.is_primary();
     let (from, to) =
         if is_replica { ("replica", "master") } else { ("server", "AOF-loading-client") };
     let line = error.to_string();
@@ -521,7 +521,7 @@ pub(super) fn run(
 
     let dirty_before = core.keyspace.dirty;
     let has_own_lookups =
-        client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE | ClientFlags::IMPORTER);
+        client.is(ClientFlags::NO_TOUCH | ClientFlags::IMPORT_SOURCE) || client.is_importer();
     if has_own_lookups {
         begin_own_lookups(core, client);
     }
@@ -584,7 +584,7 @@ fn begin_own_lookups(core: &mut Core, client: &Client) {
     core.keyspace.access.set_touching(!client.is(ClientFlags::NO_TOUCH));
     let is_source =
         client.is(ClientFlags::IMPORT_SOURCE) && core.keyspace.expire_mode() == ExpireMode::Import;
-    if is_source || client.is(ClientFlags::IMPORTER) {
+    if is_source || client.is_importer() {
         core.keyspace.set_expire_mode(ExpireMode::Ignore);
     }
 }
@@ -594,7 +594,7 @@ fn begin_own_lookups(core: &mut Core, client: &Client) {
 #[inline(never)]
 fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
     core.keyspace.access.set_touching(true);
-    let is_importer = client.is(ClientFlags::IMPORTER);
+    let is_importer = client.is_importer();
     if core.config.import_mode || is_importer {
         core.update_expire_mode();
     }

@@ -75,7 +75,7 @@ pub fn admit(
         }
         let checked = if !cluster.settings().is_group() {
             ClusterGate { core, cluster, table: env.table }.check(client, entry, args)
-        } else if client.is(ClientFlags::SENTINEL) {
+        } else if client.is_sentinel() {
             // Clients must be able to discover the primary, whatever state this node's data is in.
             return check_subscriber(client, entry).map(|()| Admission::Run);
         } else if client.is_proxy_client() {
@@ -117,7 +117,7 @@ pub fn admit(
     if let Some(running) = core.scripts.busy() {
         check_busy(running, entry)?;
     }
-    let only_listens = client.is(ClientFlags::MONITOR | ClientFlags::REPLICA);
+    let only_listens = client.only_listens();
     if only_listens {
         check_monitor(core, client, entry, args)?;
     }
@@ -165,7 +165,7 @@ fn is_delayed_by_pause(
     args: Args<'_>,
 ) -> bool {
     (mode == PauseMode::All || may_replicate(core, client, entry, args))
-        && (!client.is(ClientFlags::IMPORTER) || core.clients.pause().freezes_log())
+        && (!client.is_importer() || core.clients.pause().freezes_log())
 }
 
 /// The gates that apply to every client, even to this node's primary.
@@ -638,7 +638,7 @@ impl ClusterGate<'_> {
         if client.must_obey() {
             return Ok(());
         }
-        if client.is(ClientFlags::IMPORTER) {
+        if client.is_importer() {
             return self.check_import(client, entry.command, args);
         }
         // `check_scope` has already routed the request by its database's slot.

@@ -88,7 +88,7 @@ impl<'a> Context<'a> {
 
     /// On a shard, returns the digest of the slots for which it answers.
     pub fn shard_slots(&self) -> Option<SlotsDigest> {
-        self.client.link.as_ref()?.slots
+        self.client.link()?.slots
     }
 
     /// On a shard, returns the message of the coordinator, if it has sent one.

@@ -23,7 +23,7 @@ use base::io::disk::space::is_full;
 use base::io::disk::{File, OpenMode, disk, lost};
 use base::limits::{LOAD_SLICE_US, PIPELINE_BATCH};
 use base::text::strerror;
-use clients::client::ClientFlags;
+use clients::client::{ClientFlags, ClientKind};
 use clients::{Client, ClientId};
 use config::Config;
 use storage::log::LogPosition;
@@ -231,6 +231,7 @@ impl AofLoad {
         snapshots.begin_load(parts.iter().map(|part| part.bytes).sum(), false, &mut snapshot_env);
 
         let mut client = Client::new(ClientId(u64::MAX), Client::UNCONNECTED, env.now.ms());
+        client.kind = ClientKind::Aof;
         client.flags |=
             ClientFlags::AUTHENTICATED | ClientFlags::UNRESTRICTED | ClientFlags::REPLY_OFF;
         client.update_mute();

@@ -283,7 +283,7 @@ impl Durability {
         client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
         // A proxy node would mistake the error for the rest of a reply, or for another client's
         // reply.
-        client.reply.muted |= client.is(ClientFlags::FORWARDED);
+        client.reply.muted |= client.is_link();
         Some(client.id)
     }
 

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use base::io::budget::TimeSlice;
 use base::io::net::{Address, Established, Token};
 use base::limits::TLS_HANDSHAKE_SLICE_US;
-use clients::client::{Blocked, ClientFlags};
+use clients::client::{Blocked, ClientFlags, ClientKind};
 use clients::preauth::PreAuth;
 use clients::{Client, ClientId};
 use cluster::autopilot::ServiceIssue;
@@ -238,15 +238,15 @@ impl EventLoop {
         }
 
         core.stats.connections_received += 1;
-        let port_flag = match new.local {
-            Address::Tcp(at) if core.ports.is_sentinel(at) => ClientFlags::SENTINEL,
-            Address::Tcp(at) if core.ports.is_standalone(at) => ClientFlags::STANDALONE,
-            _ => ClientFlags::empty(),
+        let kind = match new.local {
+            Address::Tcp(at) if core.ports.is_sentinel(at) => ClientKind::Sentinel,
+            Address::Tcp(at) if core.ports.is_standalone(at) => ClientKind::Standalone,
+            _ => ClientKind::Regular,
         };
         if let Some(token) = self.connections.add(core, &self.registry, new) {
             if let Some(client) = core.clients.get_mut(token) {
-                client.flags |= port_flag;
-                if port_flag == ClientFlags::STANDALONE {
+                client.kind = kind;
+                if client.is_standalone() {
                     core.proxy.note_own_ip(sentinel_caller(client).local_ip);
                 }
             }
@@ -278,7 +278,7 @@ impl EventLoop {
             core.proxy.forget(&client);
             core.forget_query(client.id);
             core.replication.forget_client(client.id, core.now.ms());
-            if client.is(ClientFlags::PRIMARY) {
+            if client.is_primary() {
                 self.replicate(core, |replication, env| {
                     replication.on_primary_closed(client.id, env)
                 });

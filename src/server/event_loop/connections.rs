@@ -9,7 +9,7 @@ use base::alloc::fitted_capacity;
 use base::io::net::{Established, Registry, Token};
 use base::io::platform::{SocketBytes, socket_bytes};
 use base::limits::QUERY_SHRINK_BYTES;
-use clients::client::ClientFlags;
+use clients::client::{ClientFlags, ClientKind};
 use clients::limits::BufferFit;
 use clients::{Client, ClientId};
 use engine::core::Core;
@@ -113,11 +113,12 @@ impl Connections {
     /// slot migrations go on.
     #[cold]
     pub fn park_clients(&mut self, core: &Core) {
-        let streams = ClientFlags::REPLICA | ClientFlags::IMPORTER;
         self.ready.retain(|&token| {
             let client = core.clients.get(token);
-            let waits =
-                client.is_some_and(|client| client.accepts_requests() && !client.is(streams));
+            let waits = client.is_some_and(|client| {
+                client.accepts_requests()
+                    && !matches!(client.kind, ClientKind::Replica | ClientKind::Importer)
+            });
             if waits {
                 self.open[token].queued = false;
                 self.parked.insert(token);

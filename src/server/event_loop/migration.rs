@@ -1,11 +1,11 @@
 //! Connects atomic slot migration to the socket from the source to the target. After the handshake,
-//! that connection is a client with the `EXPORTER` flag, which runs no commands.
+//! that connection is a client of the kind `Exporter`, which runs no commands.
 
 use base::io::net::{ReadOutcome, Registry};
 use base::resp::Args;
 use base::resp::request::{RequestBatch, RequestLimits, RequestSender};
 use clients::ClientId;
-use clients::client::{Blocked, ClientFlags};
+use clients::client::{Blocked, ClientFlags, ClientKind};
 use engine::core::Core;
 use engine::dispatch::Table;
 
@@ -27,7 +27,8 @@ pub fn advance(core: &mut Core, table: &Table, connections: &mut Connections, re
         let client = connections.add(core, registry, connection).map(|token| {
             connections[token].query = input;
             let client = core.clients.get_mut(token).expect("the connection has a client");
-            client.flags |= ClientFlags::EXPORTER | ClientFlags::AUTHENTICATED;
+            client.kind = ClientKind::Exporter;
+            client.flags |= ClientFlags::AUTHENTICATED;
             client.blocked = Some(Blocked::Migration);
             client.id
         });

@@ -14,7 +14,7 @@ use base::limits::{
 use base::numbers::parse_i64;
 use base::resp::request::RequestBatch;
 use base::resp::{Args, ProtocolError};
-use clients::client::{Blocked, Client, ClientFlags};
+use clients::client::{Blocked, Client, ClientFlags, ClientKind};
 use engine::core::Core;
 use engine::core::value_limits::load_options;
 use engine::dispatch::execute;
@@ -68,10 +68,9 @@ impl EventLoop {
         connection.starved = false;
 
         let client = core.clients.get_mut(token).expect("the connection has a client");
-        client.flags |= ClientFlags::PRIMARY
-            | ClientFlags::AUTHENTICATED
-            | ClientFlags::UNRESTRICTED
-            | ClientFlags::REPLY_OFF;
+        client.kind = ClientKind::Primary;
+        client.flags |=
+            ClientFlags::AUTHENTICATED | ClientFlags::UNRESTRICTED | ClientFlags::REPLY_OFF;
         client.update_mute();
         client.blocked = Some(Blocked::PrimaryLink);
         let id = client.id;

@@ -5,7 +5,7 @@ use base::limits::WRITE_BYTES_PER_TURN;
 use base::redact;
 use base::resp::Error;
 use clients::ClientId;
-use clients::client::ClientFlags;
+use clients::client::{ClientFlags, ClientKind};
 use engine::core::Core;
 use persistence::replication::UnsentBytes;
 
@@ -80,7 +80,7 @@ pub(super) fn log_rogue_replica(core: &Core, token: usize) {
 /// Fails a replica's SYNC or PSYNC because its snapshot has failed, and closes it after the reply.
 pub(super) fn refuse_replica(core: &mut Core, id: ClientId) {
     if let Some(client) = core.clients.by_id_mut(id) {
-        client.flags -= ClientFlags::REPLICA;
+        client.kind = ClientKind::Regular;
         client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
     }
     answer(core, Some(id), Err(Error::err("BGSAVE failed, replication can't continue")));

@@ -6,7 +6,7 @@ use base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::Error;
 use change_feed::{FEED, lineage};
 use clients::ClientId;
-use clients::client::{Awaited, Blocked, Client, ClientFlags};
+use clients::client::{Awaited, Blocked, Client, ClientFlags, ClientKind};
 use clients::pause::PauseBy;
 use cluster::AdminError;
 use engine::core::value_limits::load_options;
@@ -115,7 +115,7 @@ impl EventLoop {
         request: Option<PsyncRequest>,
     ) {
         let Some(client) = core.clients.by_id_mut(id) else { return };
-        client.flags |= ClientFlags::REPLICA;
+        client.kind = ClientKind::Replica;
         let peer = client.peer.clone();
         self.replicate(core, |replication, env| {
             replication.open_session(id, &peer, request.as_ref(), env)

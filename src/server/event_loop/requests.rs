@@ -9,8 +9,8 @@
 //! committed to the AOF and to enough replicas.
 //!
 //! In proxy mode (`standalone-port`), the *proxy node* that a client connects to forwards its
-//! requests over a *link* to the node that owns the keys. There, the link is a client with the
-//! `FORWARDED` flag.
+//! requests over a *link* to the node that owns the keys. There, the link is a client of the
+//! kind `Link`.
 
 use ::proxy::{Proxy, ProxyEnv};
 use arrayvec::ArrayVec;
@@ -59,8 +59,9 @@ impl EventLoop {
 
         // A proxy node cancels its forwarded requests by closing the link. Handle that before the
         // requests of other links, or a BLPOP could pop an element for a client that is gone.
-        let is_link = |client: &Client| client.is(ClientFlags::FORWARDED);
-        if connection.socket.is_peer_closed() && core.clients.get(token).is_some_and(is_link) {
+        if connection.socket.is_peer_closed()
+            && core.clients.get(token).is_some_and(Client::is_link)
+        {
             self.close(core, token);
             return;
         }
@@ -126,12 +127,12 @@ impl EventLoop {
                 }
                 return;
             }
-            if client.is(ClientFlags::EXPORTER) {
+            if client.is_exporter() {
                 self.serve_target(core, token);
                 return;
             }
             // A proxy node would take a link whose receive buffer stays full for dead.
-            let is_paused_link = client.is(ClientFlags::FORWARDED) && client.is_postponed();
+            let is_paused_link = client.is_link() && client.is_postponed();
             if is_paused_link || matches!(client.blocked, Some(Blocked::Draining)) {
                 self.keep_input(core, token);
                 return;
@@ -211,7 +212,7 @@ impl EventLoop {
         } else {
             query_limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX)
         };
-        if used + queued > limit && !client.is(ClientFlags::IMPORTER | ClientFlags::FOLLOWER) {
+        if used + queued > limit && !client.is_importer() && !client.is(ClientFlags::FOLLOWER) {
             self.close_over_query_limit(core, token);
         }
     }
@@ -279,7 +280,7 @@ impl EventLoop {
         let limits = RequestLimits {
             bulk_bytes_max: core.config.proto_max_bulk_len as i64,
             authenticated: client.is(ClientFlags::AUTHENTICATED),
-            sender: if client.is(ClientFlags::IMPORTER) {
+            sender: if client.is_importer() {
                 RequestSender::Primary
             } else {
                 RequestSender::Client
@@ -333,7 +334,7 @@ impl EventLoop {
     /// Returns the command table that applies to `client`.
     #[inline]
     fn table_of(&self, client: &Client) -> &'static Table {
-        if client.is(ClientFlags::SENTINEL) { commands::sentinel_table() } else { self.table }
+        if client.is_sentinel() { commands::sentinel_table() } else { self.table }
     }
 
     /// Runs the tasks that a request has queued, then serves blocked clients whose keys are ready.
@@ -415,7 +416,7 @@ impl EventLoop {
         for index in 0..batch.len() {
             requests.push(Request::unresolved(batch.args(index, input)));
         }
-        if core.log.is_wanted() || client.is(ClientFlags::STANDALONE) {
+        if core.log.is_wanted() || client.is_standalone() {
             for (index, request) in requests.iter_mut().enumerate() {
                 request.verbatim = batch.verbatim(index, input);
             }
@@ -558,7 +559,7 @@ impl EventLoop {
         let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
         let Some(client) = core.clients.get_mut(token) else { return };
 
-        if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
+        if client.is_replica() && client.reply.output.pending() > 0 {
             replicas::log_rogue_replica(core, token);
             self.close(core, token);
             return;
@@ -615,7 +616,7 @@ impl EventLoop {
         if client.is(ClientFlags::CLOSE_AFTER_REPLY) {
             self.close(core, token);
         } else if matches!(client.blocked, Some(Blocked::Draining)) {
-            if client.is(ClientFlags::STANDALONE) {
+            if client.is_standalone() {
                 core.proxy.on_drained(token);
                 return;
             }
@@ -680,7 +681,7 @@ impl EventLoop {
 /// have run them all before its first reply, but a proxy node replies after each batch.
 #[cold]
 fn outlives_peer(client: &Client, connection: &Connection) -> bool {
-    client.is(ClientFlags::STANDALONE)
+    client.is_standalone()
         && !client.is(ClientFlags::TLS | ClientFlags::PUBSUB)
         && connection.socket.is_peer_closed()
 }

@@ -133,7 +133,7 @@ impl Sections {
 
 /// Returns the text of the given sections. `running` is the client whose command runs, if any.
 pub fn text(core: &Core, sections: Sections, running: Option<&Client>) -> String {
-    let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
+    let sentinel = running.filter(|client| client.is_sentinel());
     // Each pair of ports has the plain port first and the TLS port second.
     let index = |client: &Client| usize::from(client.is(ClientFlags::TLS));
     let sentinel_port = sentinel.map(|client| core.ports.sentinel[index(client)]);

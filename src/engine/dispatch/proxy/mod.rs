@@ -42,7 +42,7 @@ pub fn process(
     event_loop: &mut dyn EventLoop,
     request: &Request<'_>,
 ) -> RequestOutcome {
-    let is_link = client.is(ClientFlags::FORWARDED);
+    let is_link = client.is_link();
     let before = routing::FeedCounters::of(core);
     let handled = if is_link {
         upstream::intercept(core, client, request)
@@ -100,7 +100,7 @@ pub(super) fn pass_on(
         return false;
     }
 
-    if client.is(ClientFlags::FORWARDED) {
+    if client.is_link() {
         upstream::refuse(core, client, refused);
         return true;
     }

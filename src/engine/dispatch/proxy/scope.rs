@@ -202,7 +202,7 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    if client.link.as_ref().is_some_and(|link| link.slots.is_some()) {
+    if client.link().is_some_and(|link| link.slots.is_some()) {
         return check_all_slots(cluster, client);
     }
     let is_nested = matches!(env.unit.actor, Actor::Script(_))
@@ -241,7 +241,7 @@ pub fn check(
 /// have. Otherwise a migrating slot could be counted twice or escape a flush.
 fn check_all_slots(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     let slots = cluster.slots();
-    let expected = client.link.as_ref().and_then(|link| link.slots);
+    let expected = client.link().and_then(|link| link.slots);
     // A new owner has the keys of a slot before it may serve them.
     let serves_all = slots.owned_by(cluster.myself()) == Some(slots.stable());
     let has_no_moving_slot = serves_all && slots.importing().len() == 0;

@@ -117,7 +117,7 @@ pub(super) fn add(
 #[inline]
 fn batch<'c>(core: &'c mut Core, client: &mut Client, mode: BatchMode) -> &'c mut Batch {
     if mode != BatchMode::Pipeline {
-        if !client.is(ClientFlags::STANDALONE) {
+        if !client.is_standalone() {
             core.proxy.note_own_ip(own_ip(client));
         }
         if !client.is_in_query() {
@@ -467,7 +467,7 @@ pub fn forward_unblock(ctx: &mut Context<'_>, id: ClientId) -> bool {
             let Some((node, link)) = ctx.core.proxy.retire_link_of(client) else { return false };
             (vec![node], link)
         }
-        None if ctx.client.is(ClientFlags::STANDALONE) => (nodes(ctx.core, NodeSet::Running), id.0),
+        None if ctx.client.is_standalone() => (nodes(ctx.core, NodeSet::Running), id.0),
         _ => return false,
     };
 

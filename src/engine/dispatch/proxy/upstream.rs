@@ -33,7 +33,7 @@ pub(super) fn intercept(
     client: &mut Client,
     request: &Request,
 ) -> Option<RequestOutcome> {
-    let link = client.link.as_ref().expect("a client with this flag is a link");
+    let link = client.link().expect("the caller has checked the kind");
     let is_feed = matches!(link.verdict, BatchVerdict::Feed);
 
     // Flush first, because unsent replies would count against the next client's output limits.
@@ -86,6 +86,9 @@ pub(super) fn intercept(
 /// Implements CLIENT FORWARD. The first successful call turns the client into a link.
 pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) -> Result<(), Error> {
     check_link_user(core, client)?;
+    if !client.is_link() {
+        client.check_may_change_kind()?;
+    }
     let header = ForwardHeader::parse(args).ok_or(Error::Syntax)?;
     let has = |option| header.options.contains(option);
 
@@ -104,12 +107,12 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
     // Without a timeout, a blocking command on a dead link would pop an element for nobody.
     let is_feed = has(ForwardOptions::FEED);
     if let Some(cluster) = &core.cluster
-        && (is_feed || !client.is(ClientFlags::FORWARDED))
+        && (is_feed || !client.is_link())
     {
         core.tasks.push(Task::SetDeliveryTimeout(client.id, delivery_timeout(cluster, is_feed)));
     }
 
-    if client.is(ClientFlags::FORWARDED) {
+    if client.is_link() {
         client.reply.output.tail().extend_from_slice(HeaderAck::PUSH);
     }
     let ack = HeaderAck {
@@ -222,7 +225,7 @@ pub(super) fn refuse(core: &mut Core, client: &mut Client, refused: Refused<'_>)
 fn refuse_node_batch(core: &mut Core, client: &mut Client, refusal: Refusal<'_>) {
     transaction::discard(core, client);
     client.reply.raw(&refusal.encode());
-    if let Some(link) = &mut client.link {
+    if let Some(link) = client.link_mut() {
         link.verdict = BatchVerdict::Refused;
     }
 }
@@ -254,7 +257,7 @@ pub fn say_goodbye(core: &mut Core) {
         let is_closing = client.is(ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP);
         let is_between_requests =
             matches!(client.blocked, None | Some(Blocked::Postponed | Blocked::Draining));
-        client.is(ClientFlags::FORWARDED) && !is_closing && is_between_requests
+        client.is_link() && !is_closing && is_between_requests
     };
 
     let links = core.clients.in_order(None).filter(has_replied_to_all);

@@ -10,7 +10,6 @@ use base::io::clock;
 use base::numbers::parse_u64;
 use base::resp::{Args, Cursor, Error, OwnedArgs};
 use clients::Client;
-use clients::client::ClientFlags;
 use cluster::{NodeId, NodeIndex};
 use config::acl::Access;
 use engine::core::Core;
@@ -353,8 +352,7 @@ fn new_cursor_id(core: &mut Core, serial: IndexSerial) -> Result<u64, Error> {
 fn node_of_cursor(ctx: &Context<'_>, id: u64) -> Option<NodeIndex> {
     let cluster = ctx.core.cluster.as_deref()?;
     let has_cursor = |node: &NodeId| node_bits(node) == id >> RANDOM_BITS;
-    let may_forward =
-        ctx.is_coordinator() && ctx.may_block() && !ctx.client.is(ClientFlags::FORWARDED);
+    let may_forward = ctx.is_coordinator() && ctx.may_block() && !ctx.client.is_link();
     if !may_forward || has_cursor(&cluster.me().id) {
         return None;
     }

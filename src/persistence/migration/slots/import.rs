@@ -1,6 +1,6 @@
 //! The target side of a slot migration.
 //!
-//! The source's connection is a client with the flag `IMPORTER`, whose commands are checked,
+//! The source's connection is a client of the kind `Importer`, whose commands are checked,
 //! executed and logged like those of any other client. This file tracks the stages of the
 //! migration, and waits until the keys are safely stored before it asks for the next stage.
 //!
