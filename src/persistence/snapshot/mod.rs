@@ -711,8 +711,32 @@ impl Drop for Snapshots {
 #[cfg(test)]
 mod tests {
     use scripting::RedisVersion;
+    use storage::rdb::reader::RdbItem;
+    use storage::rdb::writer::FileExtras;
 
+    use super::section::{LoadTarget, SnapshotSection};
     use super::*;
+
+    /// Stands in for a section from above.
+    struct EmptySection;
+
+    impl SnapshotSection for EmptySection {
+        fn is_empty(&self) -> bool {
+            true
+        }
+
+        fn save(&self, _: SnapshotContents, _: &mut FileExtras) {}
+
+        fn load(&mut self, _: &RdbItem<'_>, _: LoadTarget<'_>) -> Result<(), LoadError> {
+            Ok(())
+        }
+
+        fn new_empty(&self) -> Box<dyn SnapshotSection> {
+            Box::new(EmptySection)
+        }
+
+        fn exchange(&mut self, _: &mut dyn SnapshotSection) {}
+    }
 
     /// The parts of a node, with a directory.
     pub(super) struct Bench {
@@ -720,8 +744,7 @@ mod tests {
         pub config: Config,
         pub keyspace: Keyspace,
         pub scripts: Scripts,
-        /// Any sections will do in place of those from above.
-        other_sections: [Scripts; 2],
+        other_sections: [EmptySection; 2],
         pub now: Now,
         dir: tempfile::TempDir,
     }
@@ -735,7 +758,7 @@ mod tests {
                 snapshots: Snapshots::new(Now::at(now_ms * 1000)),
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
-                other_sections: [(); 2].map(|()| Scripts::new(RedisVersion([7, 2, 6]))),
+                other_sections: [EmptySection, EmptySection],
                 scripts: Scripts::new(RedisVersion([7, 2, 6])),
                 now: Now::at(now_ms * 1000),
                 dir,
