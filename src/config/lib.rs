@@ -10,6 +10,7 @@
 //! [`acl`] has the users and their permissions, which the configuration also defines.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
+#![allow(clippy::len_without_is_empty, reason = "an `is_empty` without a caller is dead code")]
 
 mod access;
 mod acks;
