@@ -201,8 +201,7 @@ fn check_words(source: &Source, findings: &mut Findings) {
         }
     }
     if BELOW_CHANGE_FEED.iter().any(|name| source.is_in(name)) {
-        // Slot migrations carry lineages, whose rules are in a crate below.
-        let code = source.code.replace("consensus::change_feed", "");
+        let code = &source.code;
         let count = code.matches("change_feed").count() + code.matches("ChangeFeed").count();
         note("names the change feed", count);
     }

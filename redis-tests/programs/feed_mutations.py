@@ -19,7 +19,7 @@ MODELS = "-p redis-rust-consensus --test models"
 SERVER = "-p redis-rust --test change_feed"
 CLI = "-p redis-rust-tools --lib"
 
-RULES = "consensus/change_feed/"
+RULES = "consensus/lineage/"
 NODE = "change_feed/"
 
 

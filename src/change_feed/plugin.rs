@@ -7,7 +7,7 @@ use clients::ClientId;
 use clients::observe::fields::Fields;
 use cluster::Cluster;
 use cluster::autopilot::ServiceIssue;
-use consensus::change_feed::ShardLineage;
+use consensus::lineage::ShardLineage;
 use engine::core::plugin::{EngineEvent, IncompleteSlots, Plugin};
 use engine::core::{Core, info};
 use engine::subsystem::{LoopServices, Phase, Subsystem, Turn, Wake};

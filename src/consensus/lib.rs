@@ -2,7 +2,7 @@
 //!
 //! - [`shard`] decides which node leads a shard and when a write is committed.
 //! - [`slot_map`] decides which shard owns a slot, and who may delete a copy of its keys.
-//! - [`change_feed`] decides whether a reader of the change feed can continue from its position.
+//! - [`lineage`] decides whether a reader of the change feed can continue from its position.
 //!
 //! They perform no I/O and are generic over the IDs of nodes and shards, so that the model checkers
 //! in `tests/` can explore the states of the very code that runs in a node. The `cluster` crate
@@ -10,6 +10,6 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
-pub mod change_feed;
+pub mod lineage;
 pub mod shard;
 pub mod slot_map;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use base::resp::Error;
-use consensus::change_feed::ReadDecision;
+use consensus::lineage::ReadDecision;
 use consensus::slot_map::{RangeMap, Slots};
 use engine::core::Core;
 use engine::dispatch::{Context, Table};

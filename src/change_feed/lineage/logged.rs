@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use consensus::change_feed::{LineageEntry, ShardLineage};
+use consensus::lineage::{LineageEntry, ShardLineage};
 use serde::{Deserialize, Serialize};
 
 /// A change of the [`LoggedLineage`].

@@ -1,4 +1,4 @@
-//! Connects the rules of [`consensus::change_feed`] to the node. This file looks up positions,
+//! Connects the rules of [`consensus::lineage`] to the node. This file looks up positions,
 //! `logged.rs` holds the state that belongs to the data, and `writer.rs` changes it on a primary.
 //!
 //! Only the primary's `change-feed-size` decides whether a shard has a lineage. Replicas follow the
@@ -9,7 +9,7 @@ mod logged;
 mod writer;
 
 use cluster::{Cluster, ShardId};
-use consensus::change_feed::{FeedPosition, ShardLineage};
+use consensus::lineage::{FeedPosition, ShardLineage};
 use engine::core::Core;
 
 pub use self::logged::{LineageLogEntry, LoggedLineage};

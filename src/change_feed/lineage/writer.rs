@@ -8,7 +8,7 @@ use std::mem::take;
 
 use base::slots::{SlotKeys, SlotSet};
 use cluster::{PossibleLoss, SlotRecords, to_set, to_slots};
-use consensus::change_feed::{
+use consensus::lineage::{
     CopyRole, LineageEntry, LineageTransfer, MoveNotice, RecordChange, ShardLineage,
 };
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};

@@ -1,6 +1,6 @@
 //! Decides where a reader continues, from the lineage and from the state of a standby.
 
-use consensus::change_feed::{FeedPosition, LogExtent, ReadDecision, ResetReason, ShardLineage};
+use consensus::lineage::{FeedPosition, LogExtent, ReadDecision, ResetReason, ShardLineage};
 use consensus::slot_map::{RangeMap, Slots};
 use engine::core::Core;
 

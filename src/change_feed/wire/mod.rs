@@ -14,7 +14,7 @@ mod section;
 mod state;
 mod units;
 
-pub use consensus::change_feed::{FeedPosition, ResetReason};
+pub use consensus::lineage::{FeedPosition, ResetReason};
 
 pub use self::cursor::{FeedCursor, SlotCursor, SlotProgress};
 pub use self::items::{FeedItem, FeedItemKind, ItemCommands};

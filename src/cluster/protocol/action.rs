@@ -139,7 +139,7 @@ pub enum ClusterAction {
     /// Renew or free the cursors that this node keeps for another node's queries.
     ShardCursors(super::CursorNotice),
     /// Pass the notice of a migration's source to the change feed.
-    KeyByKeyMove(consensus::change_feed::MoveNotice),
+    KeyByKeyMove(consensus::lineage::MoveNotice),
     /// Set the data files aside, because keys are about to be deleted that may exist nowhere else.
     SetFilesAside,
     /// Delete the keys of a slot, because this replica has left its shard.

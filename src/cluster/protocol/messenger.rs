@@ -2,7 +2,7 @@
 //! describes this node's role, epochs and slots, so most components contribute to it.
 
 use base::slots::Slot;
-use consensus::change_feed::MoveNotice;
+use consensus::lineage::MoveNotice;
 
 use crate::protocol::leaders::Vote;
 use crate::protocol::peers::{OutgoingPacket, PacketTemplate};

@@ -21,7 +21,7 @@
 
 use base::bounds::Bounds;
 use base::format;
-use consensus::change_feed::{LineageTransfer, ShardLineage};
+use consensus::lineage::{LineageTransfer, ShardLineage};
 use consensus::slot_map::{CopyState, RefusalReason, SlotCommand, SlotGossip};
 use serde::{Deserialize, Serialize};
 

@@ -17,7 +17,7 @@ use clients::observe::fields::Fields;
 use cluster::autopilot::ServiceIssue;
 use cluster::{Cluster, SlotRecords};
 use config::Config;
-use consensus::change_feed::ShardLineage;
+use consensus::lineage::ShardLineage;
 use consensus::slot_map::Slots;
 use persistence::snapshot::section::{DataEvent, DataRules, LoadTarget, SnapshotSection};
 use persistence::snapshot::{LoadError, SnapshotContents};

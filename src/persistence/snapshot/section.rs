@@ -13,7 +13,7 @@ use base::resp::Args;
 use base::slots::SlotSet;
 use cluster::Cluster;
 use config::Config;
-use consensus::change_feed::{LineageTransfer, ShardLineage};
+use consensus::lineage::{LineageTransfer, ShardLineage};
 use scripting::Scripts;
 use storage::keyspace::{FreeMode, Keyspace};
 use storage::log::Log;

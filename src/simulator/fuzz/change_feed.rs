@@ -8,7 +8,7 @@ use change_feed::wire::{
     SlotCursor, SlotProgress, UnitDecoder,
 };
 use change_feed::{FEED, FeedEntry, LoggedFeedState, entries};
-use consensus::change_feed::{
+use consensus::lineage::{
     CopyRole, LineageEntry, LogExtent, ReadDecision, RecordChange, ShardLineage,
 };
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};

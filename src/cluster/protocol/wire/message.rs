@@ -133,7 +133,7 @@ pub enum BusMessage {
     Shared(crate::protocol::shared::ItemMessage),
     ShardCursors(CursorNotice),
     /// Lets the change feed follow a slot that is migrated key by key.
-    KeyByKeyMove(consensus::change_feed::MoveNotice),
+    KeyByKeyMove(consensus::lineage::MoveNotice),
 }
 
 /// Tells the primaries what has become of the cursors that they keep for the sender's queries.

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::fmt::{self, Debug};
 
-use redis_rust_consensus::change_feed::{
+use redis_rust_consensus::lineage::{
     CopyRole, FeedPosition, LineageEntry, LineageTransfer, LogExtent, MoveNotice, ReadDecision,
     RecordChange, ShardLineage,
 };

@@ -1,4 +1,4 @@
-//! Two model checkers for the change feed, which run the real rules of `src/consensus/change_feed`
+//! Two model checkers for the change feed, which run the real rules of `src/consensus/lineage`
 //! for one slot. `source` explores writes, failovers and migrations, and checks what every possible
 //! `reader` would get. `standby` explores two followers, promotion and failback.
 //! `src/guide/testing.md` explains how to run larger bounds.

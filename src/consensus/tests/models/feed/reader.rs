@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use redis_rust_consensus::change_feed::{CopyRole, FeedPosition, ReadDecision, ResetReason};
+use redis_rust_consensus::lineage::{CopyRole, FeedPosition, ReadDecision, ResetReason};
 
 use super::log::{Commands, Data, Log, includes};
 use crate::explore::Violation;

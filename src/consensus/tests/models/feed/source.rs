@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use redis_rust_consensus::change_feed::{
+use redis_rust_consensus::lineage::{
     CopyRole, FORKS_MAX, LineageTransfer, MoveNotice, ResetReason, SPANS_MAX,
 };
 use redis_rust_consensus::slot_map::Slots;

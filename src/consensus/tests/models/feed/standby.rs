@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redis_rust_consensus::change_feed::{CopyRole, FeedPosition, ReadDecision, ResetReason};
+use redis_rust_consensus::lineage::{CopyRole, FeedPosition, ReadDecision, ResetReason};
 
 use super::bounds::{Bounds, require, spend};
 use super::log::{Commands, Data, FIRST_WRITE, Log, includes};
