@@ -1,95 +1,53 @@
 //! Converts replies of commands to Lua values (Redis: redisProtocolToLuaType). The replies come
-//! from our own `resp::Reply`, so their format is not checked. Unknown types become nil.
+//! from our own `resp::Reply`, so their depth is not limited. Malformed values become nil.
 
 use base::numbers;
-use base::resp::Output;
+use base::resp::{Output, ReplyReader, Token};
 
 use super::stack::Results;
 
-/// Converts a reply to a Lua value and pushes this value. A reply with long strings has several
-/// chunks.
+/// Converts a reply to a Lua value and pushes this value.
 #[inline]
 pub(super) fn read_reply(results: &mut Results<'_>, reply: &Output) {
-    Reader { results, rest: reply.chunk(0).unwrap_or_default(), reply, next_chunk: 1 }.value();
+    Converter { results, reader: ReplyReader::of_output(reply) }.value();
 }
 
-/// Parses a RESP reply, and builds the corresponding Lua value on the stack.
-struct Reader<'a, 'r, 's> {
+/// Builds the Lua value for a reply on the stack.
+struct Converter<'a, 'r, 's> {
     results: &'r mut Results<'s>,
-    /// The rest of the current chunk. A chunk ends only before or after a string.
-    rest: &'a [u8],
-    reply: &'a Output,
-    next_chunk: usize,
+    reader: ReplyReader<'a>,
 }
 
-impl<'a> Reader<'a, '_, '_> {
+impl Converter<'_, '_, '_> {
     /// Pushes the next value. The nulls of RESP2 become `false`, as in Redis.
     fn value(&mut self) {
-        let line = self.line();
-        let Some((&kind, line)) = line.split_first() else { return self.results.nil() };
-        match kind {
-            b'$' => match length(line) {
-                Some(len) => self.string(len),
-                None => self.results.boolean(false),
-            },
-            b':' => self.results.number(numbers::parse_i64(line).unwrap_or(0) as f64),
-            b'+' => self.text_field("ok", line),
-            b'-' => self.results.error_table(line, true),
-            b'*' | b'>' => match length(line) {
-                Some(len) => self.array(len),
-                None => self.results.boolean(false),
-            },
-            b'%' => self.map(length(line).unwrap_or(0)),
-            b'~' => self.set(length(line).unwrap_or(0)),
-            b'#' => self.results.boolean(line == b"t"),
-            b',' => {
+        let Some(token) = self.reader.token() else { return self.results.nil() };
+        match token {
+            Token::Bulk(len) => {
+                let bytes = self.reader.string(len).unwrap_or_default();
+                self.results.text(bytes);
+            }
+            Token::Integer(digits) => {
+                self.results.number(numbers::parse_i64(digits).unwrap_or(0) as f64);
+            }
+            Token::Simple(text) => self.text_field("ok", text),
+            Token::Error(text) => self.results.error_table(text, true),
+            Token::Array(len) | Token::Push(len) => self.array(len),
+            Token::Map(len) => self.map(len),
+            Token::Set(len) => self.set(len),
+            Token::Boolean(value) => self.results.boolean(value),
+            Token::Double(digits) => {
                 self.results.table(0, 1);
-                self.results.number(double(line));
+                self.results.number(double(digits));
                 self.results.put_field("double");
             }
-            b'(' => self.text_field("big_number", line),
-            b'=' => self.verbatim(length(line).unwrap_or(0)),
-            b'|' => self.after_attribute(length(line).unwrap_or(0)),
-            _ => self.results.nil(),
+            Token::BigNumber(digits) => self.text_field("big_number", digits),
+            Token::Verbatim(len) => self.verbatim(len),
+            Token::Attribute(len) => self.after_attribute(len),
+            Token::Resp2Null => self.results.boolean(false),
+            // No command replies with a bulk error.
+            Token::Null | Token::BulkError(_) => self.results.nil(),
         }
-    }
-
-    /// If the current chunk has no bytes left, continues with the next chunk.
-    #[inline]
-    fn refill(&mut self) {
-        while self.rest.is_empty()
-            && let Some(next) = self.reply.chunk(self.next_chunk)
-        {
-            self.rest = next;
-            self.next_chunk += 1;
-        }
-    }
-
-    /// Returns the next line without its CRLF.
-    #[inline]
-    fn line(&mut self) -> &'a [u8] {
-        self.refill();
-        let end = self.rest.iter().position(|&byte| byte == b'\r').unwrap_or(self.rest.len());
-        let line = &self.rest[..end];
-        self.rest = self.rest.get(end + 2..).unwrap_or_default();
-        line
-    }
-
-    /// Returns the next `len` bytes and skips the CRLF after them.
-    #[inline(always)]
-    fn bytes(&mut self, len: usize) -> &'a [u8] {
-        self.refill();
-        let (bytes, rest) = self.rest.split_at(len.min(self.rest.len()));
-        self.rest = rest;
-        self.refill();
-        self.rest = self.rest.get(2..).unwrap_or_default();
-        bytes
-    }
-
-    #[inline]
-    fn string(&mut self, len: usize) {
-        let bytes = self.bytes(len);
-        self.results.text(bytes);
     }
 
     /// Pushes a table with one text field.
@@ -143,7 +101,7 @@ impl<'a> Reader<'a, '_, '_> {
 
     #[cold]
     fn verbatim(&mut self, len: usize) {
-        let text = self.bytes(len);
+        let text = self.reader.string(len).unwrap_or_default();
         // The text begins with a three-letter format and a colon.
         let (format, text) = text.split_at(text.len().min(4));
         self.results.table(0, 1);
@@ -164,11 +122,6 @@ impl<'a> Reader<'a, '_, '_> {
         }
         self.value();
     }
-}
-
-/// Parses the length in a header. Returns `None` for -1, the null of RESP2.
-fn length(digits: &[u8]) -> Option<usize> {
-    usize::try_from(numbers::parse_i64(digits)?).ok()
 }
 
 fn double(digits: &[u8]) -> f64 {

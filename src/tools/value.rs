@@ -1,6 +1,8 @@
-//! RESP2 and RESP3 replies, and their parser.
+//! RESP2 and RESP3 replies as trees of values.
 
 use std::io::{self, BufRead, ErrorKind, Read};
+
+use base::resp::Token;
 
 /// Deeper replies are refused, because parsing and printing are recursive.
 const DEPTH_MAX: usize = 1024;
@@ -59,49 +61,50 @@ fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<ReplyValue> 
     if depth > DEPTH_MAX {
         return Err(invalid("the reply is nested too deeply"));
     }
+
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line)?;
-    let Some([kind, rest @ ..]) = line.strip_suffix(b"\r\n") else {
+    let Some(line @ [_, ..]) = line.strip_suffix(b"\r\n") else {
         return Err(invalid("a line of the reply is incomplete"));
     };
-    Ok(match kind {
-        b'_' => ReplyValue::Nil,
-        b'$' | b'*' if rest == b"-1" => ReplyValue::Nil,
-        b'#' => ReplyValue::Boolean(rest == b"t"),
-        b'+' => ReplyValue::Text(rest.to_vec()),
-        b'-' => ReplyValue::Error(rest.to_vec()),
-        b':' => ReplyValue::Integer(rest.to_vec()),
-        b',' => ReplyValue::Double(rest.to_vec()),
-        b'(' => ReplyValue::BigNumber(rest.to_vec()),
-        b'$' => ReplyValue::Bulk(read_string(input, rest)?),
-        b'!' => ReplyValue::Error(read_string(input, rest)?),
+
+    Ok(match Token::parse(line).map_err(|error| invalid(&error.to_string()))? {
+        Token::Null | Token::Resp2Null => ReplyValue::Nil,
+        Token::Boolean(value) => ReplyValue::Boolean(value),
+        Token::Simple(text) => ReplyValue::Text(text.to_vec()),
+        Token::Error(text) => ReplyValue::Error(text.to_vec()),
+        Token::Integer(digits) => ReplyValue::Integer(digits.to_vec()),
+        Token::Double(digits) => ReplyValue::Double(digits.to_vec()),
+        Token::BigNumber(digits) => ReplyValue::BigNumber(digits.to_vec()),
+        Token::Bulk(len) => ReplyValue::Bulk(read_string(input, len)?),
+        Token::BulkError(len) => ReplyValue::Error(read_string(input, len)?),
         // A verbatim string starts with its format, such as `txt:`.
-        b'=' => ReplyValue::Text(read_string(input, rest)?.get(4..).unwrap_or_default().to_vec()),
-        b'*' => ReplyValue::Array(read_items(input, rest, depth + 1)?),
-        b'~' => ReplyValue::Set(read_items(input, rest, depth + 1)?),
-        b'>' => ReplyValue::Push(read_items(input, rest, depth + 1)?),
-        b'%' => ReplyValue::Map(read_pairs(input, rest, depth + 1)?),
+        Token::Verbatim(len) => {
+            ReplyValue::Text(read_string(input, len)?.get(4..).unwrap_or_default().to_vec())
+        }
+        Token::Array(len) => ReplyValue::Array(read_items(input, len, depth + 1)?),
+        Token::Set(len) => ReplyValue::Set(read_items(input, len, depth + 1)?),
+        Token::Push(len) => ReplyValue::Push(read_items(input, len, depth + 1)?),
+        Token::Map(len) => ReplyValue::Map(read_pairs(input, len, depth + 1)?),
         // Attributes only describe the reply that follows them.
-        b'|' => read_pairs(input, rest, depth + 1).and_then(|_| read_value(input, depth + 1))?,
-        _ => return Err(invalid(&format!("got \"{}\" as reply type byte", kind.escape_ascii()))),
+        Token::Attribute(len) => {
+            read_pairs(input, len, depth + 1)?;
+            read_value(input, depth + 1)?
+        }
     })
 }
 
-/// Reads a string whose length is given by `digits`, and skips the CRLF after it.
-fn read_string(input: &mut impl BufRead, digits: &[u8]) -> io::Result<Vec<u8>> {
+/// Reads a string of `len` bytes, and skips the CRLF after it.
+fn read_string(input: &mut impl BufRead, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    input.by_ref().take(length(digits)?).read_to_end(&mut bytes)?;
+    input.by_ref().take(len as u64).read_to_end(&mut bytes)?;
     input.read_exact(&mut [0; 2])?;
     Ok(bytes)
 }
 
-fn read_items(
-    input: &mut impl BufRead,
-    digits: &[u8],
-    depth: usize,
-) -> io::Result<Vec<ReplyValue>> {
+fn read_items(input: &mut impl BufRead, len: usize, depth: usize) -> io::Result<Vec<ReplyValue>> {
     let mut items = Vec::new();
-    for _ in 0..length(digits)? {
+    for _ in 0..len {
         items.push(read_value(input, depth)?);
     }
     Ok(items)
@@ -109,19 +112,14 @@ fn read_items(
 
 fn read_pairs(
     input: &mut impl BufRead,
-    digits: &[u8],
+    len: usize,
     depth: usize,
 ) -> io::Result<Vec<(ReplyValue, ReplyValue)>> {
     let mut pairs = Vec::new();
-    for _ in 0..length(digits)? {
+    for _ in 0..len {
         pairs.push((read_value(input, depth)?, read_value(input, depth)?));
     }
     Ok(pairs)
-}
-
-fn length(digits: &[u8]) -> io::Result<u64> {
-    let parsed = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-    parsed.ok_or_else(|| invalid("a length in the reply is not a number"))
 }
 
 fn invalid(reason: &str) -> io::Error {

@@ -1,5 +1,5 @@
-//! The RESP2 and RESP3 protocols: request parsing, reply encoding, and the error texts of Redis.
-//! Nothing here knows about the keyspace, and only `outgoing` does I/O.
+//! The RESP2 and RESP3 protocols: request parsing, reply encoding and decoding, and the error texts
+//! of Redis. Nothing here knows about the keyspace, and only `outgoing` does I/O.
 
 pub mod args;
 pub mod command;
@@ -9,6 +9,7 @@ pub mod error;
 mod growth;
 pub mod outgoing;
 pub mod output;
+mod reader;
 #[cfg(testing)]
 pub mod reference;
 pub mod reply;
@@ -24,6 +25,7 @@ pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;
 pub use output::Output;
+pub use reader::{MalformedReply, ReplyReader, Token};
 pub use reply::{CachedReply, Deferred, Protocol, Reply, encode_push, write_header};
 pub use request::{Parser, ProtocolError, RequestBatch, RequestLimits, RequestSender};
 pub use scanner::{Encoded, Scanner};

@@ -9,7 +9,8 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use super::write_command;
+use super::reader::split_line;
+use super::{ReplyReader, Token, write_command};
 use crate::io::net::{Connecting, Established, ReadOutcome, WriteOutcome};
 use crate::limits::{READ_CHUNK_BYTES, REPLY_LINE_BYTES_MAX};
 
@@ -170,13 +171,18 @@ impl Outgoing {
     pub fn next_bulk(&mut self) -> io::Result<Option<&[u8]>> {
         let input = &self.input[self.taken..];
         let Some((header, start)) = first_line(input)? else { return Ok(None) };
-        let header = String::from_utf8_lossy(header);
-        let length = header.strip_prefix('$').and_then(|digits| digits.parse::<u32>().ok());
-        let length = length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, &*header))?;
+        let length = match Token::parse(header) {
+            Ok(Token::Bulk(length)) if u32::try_from(length).is_ok() => length,
+            _ => {
+                let header = String::from_utf8_lossy(header);
+                return Err(io::Error::new(ErrorKind::InvalidData, &*header));
+            }
+        };
 
-        let Some(framed) = input.get(start..start + length as usize + 2) else { return Ok(None) };
-        self.taken += start + framed.len();
-        Ok(Some(&framed[..length as usize]))
+        let mut reader = ReplyReader::new(&input[start..]);
+        let Some(bytes) = reader.string(length) else { return Ok(None) };
+        self.taken += input.len() - reader.rest().len();
+        Ok(Some(bytes))
     }
 
     /// Hands over the connection and the input that is not taken. Unsent requests are lost. Returns
@@ -190,8 +196,8 @@ impl Outgoing {
 
 /// Returns the first line without its terminator, and its length including the terminator.
 fn first_line(input: &[u8]) -> io::Result<Option<(&[u8], usize)>> {
-    match memchr::memchr(b'\n', input) {
-        Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
+    match split_line(input) {
+        Some((line, rest)) => Ok(Some((line, input.len() - rest.len()))),
         None if input.len() <= REPLY_LINE_BYTES_MAX => Ok(None),
         None => Err(io::Error::new(ErrorKind::InvalidData, "a line of the reply is too long")),
     }

@@ -3,34 +3,24 @@
 //! It counts the values that the current reply still lacks. Each value takes one off the count, and
 //! the header of an aggregate adds its elements, so nesting needs no stack.
 
+use super::reader::{CRLF_BYTES, split_line, without_return};
+use super::{MalformedReply, ReplyReader, Token};
 use crate::numbers::parse_i64;
 
-/// An incremental reply scanner. It buffers nothing and examines each byte at most once.
+/// This is longer than any valid header. The text of other lines does not affect the boundaries.
+const KEPT_LINE_BYTES: usize = 24;
+
+/// An incremental reply scanner. It never allocates, and never returns to earlier input.
 #[derive(Debug, Default)]
 pub struct Scanner {
     /// The number of values of the current reply that have not begun.
-    missing: u64,
-    state: State,
+    missing_values: usize,
+    /// The number of bytes that the current string still lacks, with its line end.
+    missing_bytes: usize,
+    /// The beginning of a line that continues in the next input, in the first `kept` bytes.
+    line: [u8; KEPT_LINE_BYTES],
+    kept: usize,
 }
-
-#[derive(Clone, Copy, Debug, Default)]
-enum State {
-    #[default]
-    BeforeValue,
-    /// In a value of one line.
-    Line,
-    /// In the header of a string or an aggregate.
-    Length { kind: u8, length: u64 },
-    /// In a string, of which this many bytes are missing, with its line end.
-    Bytes(u64),
-}
-
-/// The input is not a valid RESP reply.
-#[derive(Debug, PartialEq, Eq)]
-pub struct MalformedReply;
-
-/// Lengths are limited so that the arithmetic on them cannot overflow.
-const LENGTH_MAX: u64 = 1 << 48;
 
 impl Scanner {
     /// Scans the next bytes. If the current reply ends within them, returns how many belong to it.
@@ -38,77 +28,74 @@ impl Scanner {
     #[inline]
     pub fn scan(&mut self, input: &[u8]) -> Result<Option<usize>, MalformedReply> {
         let mut rest = input;
-        while !rest.is_empty() {
-            self.state = self.step(&mut rest)?;
-            if matches!(self.state, State::BeforeValue) && self.missing == 0 {
+        loop {
+            if self.missing_bytes == 0 {
+                if self.kept == 0
+                    && let Some((line, after)) = split_line(rest)
+                {
+                    self.count(Token::parse(line)?)?;
+                    rest = after;
+                } else if let Some(after) = self.continue_line(rest)? {
+                    rest = after;
+                } else {
+                    return Ok(None);
+                }
+            }
+
+            let Some(after) = rest.get(self.missing_bytes..) else {
+                self.missing_bytes -= rest.len();
+                return Ok(None);
+            };
+            self.missing_bytes = 0;
+            rest = after;
+
+            if self.missing_values == 0 {
                 return Ok(Some(input.len() - rest.len()));
             }
         }
-        Ok(None)
     }
 
-    /// Takes at least one byte from `rest`, and returns the next state.
-    #[inline]
-    fn step(&mut self, rest: &mut &[u8]) -> Result<State, MalformedReply> {
-        let (taken, next) = match self.state {
-            State::BeforeValue => {
-                let is_nested = self.missing > 0;
-                self.missing -= u64::from(is_nested);
-                match rest[0] {
-                    b'>' if is_nested => return Err(MalformedReply),
-                    b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => (1, State::Line),
-                    kind @ (b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' | b'|') => {
-                        (1, State::Length { kind, length: 0 })
-                    }
-                    _ => return Err(MalformedReply),
-                }
-            }
-            State::Line => match memchr::memchr(b'\n', rest) {
-                Some(at) => (at + 1, State::BeforeValue),
-                None => (rest.len(), State::Line),
-            },
-            State::Length { kind, length } => self.read_length(kind, length, rest)?,
-            State::Bytes(missing) => match missing.checked_sub(rest.len() as u64) {
-                Some(missing @ 1..) => (rest.len(), State::Bytes(missing)),
-                _ => (missing as usize, State::BeforeValue),
-            },
+    /// Reads a part of a line that spans several inputs. If the line ends in `input`, returns the
+    /// bytes after it.
+    #[cold]
+    fn continue_line<'a>(&mut self, input: &'a [u8]) -> Result<Option<&'a [u8]>, MalformedReply> {
+        let end = memchr::memchr(b'\n', input);
+        let added = end.unwrap_or(input.len()).min(KEPT_LINE_BYTES - self.kept);
+        self.line[self.kept..][..added].copy_from_slice(&input[..added]);
+        self.kept += added;
+
+        let line = self.line;
+        let token = Token::parse(without_return(&line[..self.kept]));
+        let Some(end) = end else {
+            // A peer that does not speak RESP may never send a line end.
+            return match token {
+                Err(error @ MalformedReply::UnknownType(_)) if self.kept > 0 => Err(error),
+                Err(error) if self.kept == KEPT_LINE_BYTES => Err(error),
+                _ => Ok(None),
+            };
         };
-        *rest = &rest[taken..];
-        Ok(next)
+
+        self.kept = 0;
+        self.count(token?)?;
+        Ok(Some(&input[end + 1..]))
     }
 
-    /// Continues to read the digits of a header. Returns the consumed bytes and the next state.
-    #[inline]
-    fn read_length(
-        &mut self,
-        kind: u8,
-        mut length: u64,
-        input: &[u8],
-    ) -> Result<(usize, State), MalformedReply> {
-        for (at, &byte) in input.iter().enumerate() {
-            match byte {
-                b'0'..=b'9' if length < LENGTH_MAX => length = length * 10 + u64::from(byte - b'0'),
-                b'\r' => {}
-                b'\n' => return Ok((at + 1, self.after_header(kind, length))),
-                // The null of RESP2.
-                b'-' => return Ok((at + 1, State::Line)),
-                _ => return Err(MalformedReply),
+    /// Takes one value off the count, and adds the bytes or the values that `token` announces.
+    #[inline(always)]
+    fn count(&mut self, token: Token<'_>) -> Result<(), MalformedReply> {
+        let announced = match token {
+            Token::Bulk(len) | Token::Verbatim(len) | Token::BulkError(len) => {
+                self.missing_bytes = len + CRLF_BYTES;
+                0
             }
-        }
-        Ok((input.len(), State::Length { kind, length }))
-    }
-
-    /// Returns the state after a complete header. An aggregate adds its elements to `missing`.
-    fn after_header(&mut self, kind: u8, length: u64) -> State {
-        let values = match kind {
-            b'$' | b'=' | b'!' => return State::Bytes(length + 2),
-            b'%' => 2 * length,
-            // An attribute precedes the value that it describes.
-            b'|' => 2 * length + 1,
-            _ => length,
+            Token::Push(_) if self.missing_values > 0 => return Err(MalformedReply::NestedPush),
+            Token::Array(len) | Token::Set(len) | Token::Push(len) => len,
+            Token::Map(len) => 2 * len,
+            Token::Attribute(len) => 2 * len + 1,
+            _ => 0,
         };
-        self.missing = self.missing.saturating_add(values);
-        State::BeforeValue
+        self.missing_values = self.missing_values.saturating_sub(1).saturating_add(announced);
+        Ok(())
     }
 }
 
@@ -118,31 +105,36 @@ impl Scanner {
 pub struct Encoded<'a>(pub &'a [u8]);
 
 impl<'a> Encoded<'a> {
-    /// If the type byte is one of `kinds`, returns the rest of the first line without its CRLF, and
-    /// the bytes after that line.
-    fn split(self, kinds: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
-        let (_, rest) = self.0.split_first().filter(|(kind, _)| kinds.contains(kind))?;
-        let end = memchr::memchr(b'\n', rest)?;
-        Some((rest[..end].strip_suffix(b"\r")?, &rest[end + 1..]))
-    }
-
     pub fn error(self) -> Option<&'a [u8]> {
-        Some(self.split(b"-")?.0)
+        match ReplyReader::new(self.0).token()? {
+            Token::Error(text) => Some(text),
+            _ => None,
+        }
     }
 
     pub fn integer(self) -> Option<i64> {
-        parse_i64(self.split(b":")?.0)
+        match ReplyReader::new(self.0).token()? {
+            Token::Integer(digits) => parse_i64(digits),
+            _ => None,
+        }
     }
 
     /// The bytes of a bulk string, or of a verbatim string with its format.
     pub fn string(self) -> Option<&'a [u8]> {
-        self.split(b"$=")?.1.strip_suffix(b"\r\n")
+        let mut reader = ReplyReader::new(self.0);
+        match reader.token()? {
+            Token::Bulk(len) | Token::Verbatim(len) => reader.string(len),
+            _ => None,
+        }
     }
 
     /// The number of elements of an array or a push, and their bytes.
     pub fn body(self) -> (usize, &'a [u8]) {
-        let (count, bytes) = self.split(b"*>").unwrap_or_default();
-        parse_i64(count).and_then(|count| Some((count.try_into().ok()?, bytes))).unwrap_or_default()
+        let mut reader = ReplyReader::new(self.0);
+        match reader.token() {
+            Some(Token::Array(len) | Token::Push(len)) => (len, reader.rest()),
+            _ => (0, &[]),
+        }
     }
 
     pub fn elements(self) -> impl Iterator<Item = Encoded<'a>> {
@@ -162,7 +154,7 @@ mod tests {
 
     fn reply() -> impl Strategy<Value = String> {
         let leaf = prop_oneof![
-            "[-+:,(#_][-*$0-9a]{0,5}\r\n",
+            "[-+:,(#_][-*$0-9a]{0,30}\r\n",
             "[$*]-1\r\n",
             ("[$=!]", "[\r\n*$1]{0,12}")
                 .prop_map(|(kind, text)| format!("{kind}{}\r\n{text}\r\n", text.len())),
@@ -194,6 +186,16 @@ mod tests {
     #[test]
     fn a_push_completes_no_short_reply() {
         assert_eq!(split(b">1\r\n:1\r\n*2\r\n:1\r\n>1\r\n:1\r\n", 99), [b">1\r\n:1\r\n"]);
+    }
+
+    #[test]
+    fn garbage_is_refused_before_its_line_ends() {
+        assert_eq!(Scanner::default().scan(b""), Ok(None));
+        assert_eq!(Scanner::default().scan(b"H"), Err(MalformedReply::UnknownType(b'H')));
+
+        let endless_length = format!("${}", "9".repeat(KEPT_LINE_BYTES));
+        let result = Scanner::default().scan(endless_length.as_bytes());
+        assert_eq!(result, Err(MalformedReply::InvalidLength));
     }
 
     proptest! {

@@ -1,8 +1,8 @@
 //! Formats Lua values, commands and replies for the debugger's log. Each function takes the `room`
 //! left in the log, in bytes, and stops soon after its output exceeds that.
 
-use base::numbers::{parse_i64, write_general_to};
-use base::resp::{Args, Output};
+use base::numbers::write_general_to;
+use base::resp::{Args, Output, ReplyReader, Token};
 use base::text::repr_into;
 
 use crate::raise::Raised;
@@ -91,47 +91,43 @@ pub(super) fn command(args: Args<'_>, room: usize) -> Vec<u8> {
 
 /// Returns the log line for a reply.
 pub(super) fn reply(reply: &Output, room: usize) -> Vec<u8> {
-    // The encoding of a reply is at most four times as long as its text.
-    let start: Vec<u8> = reply.iter().flatten().take(4 * room + 64).copied().collect();
-    let mut text = ReplyText { out: b"<reply> ".to_vec(), rest: &start };
+    let reader = ReplyReader::of_output(reply);
+    let mut text = ReplyText { out: b"<reply> ".to_vec(), room, reader };
     text.value();
     text.out
 }
 
-/// Converts the RESP bytes in `rest`, which may be cut off, to readable text in `out`.
+/// Converts a reply to readable text in `out`.
 struct ReplyText<'r> {
     out: Vec<u8>,
-    rest: &'r [u8],
+    room: usize,
+    reader: ReplyReader<'r>,
 }
 
-impl<'r> ReplyText<'r> {
-    /// Takes `len` bytes, and skips the line break after them.
-    fn take(&mut self, len: usize) -> &'r [u8] {
-        let taken = &self.rest[..len.min(self.rest.len())];
-        self.rest = self.rest.get(len + 2..).unwrap_or_default();
-        taken
+impl ReplyText<'_> {
+    fn value(&mut self) {
+        let Some(token) = self.reader.token() else { return };
+        match token {
+            Token::Bulk(len) | Token::Verbatim(len) | Token::BulkError(len) => {
+                let text = self.reader.string(len).unwrap_or_default();
+                self.quoted(b"", text);
+            }
+            Token::Simple(text) => self.quoted(b"+", text),
+            Token::Error(text) => self.quoted(b"-", text),
+            Token::Array(len) | Token::Push(len) => self.items("[", len, Self::value, "]"),
+            Token::Set(len) => self.items("~(", len, Self::value, ")"),
+            Token::Map(len) | Token::Attribute(len) => self.items("{", len, Self::pair, "}"),
+            Token::Resp2Null => self.out.extend_from_slice(b"NULL"),
+            Token::Null => self.out.extend_from_slice(b"(null)"),
+            Token::Boolean(true) => self.out.extend_from_slice(b"#true"),
+            Token::Boolean(false) => self.out.extend_from_slice(b"#false"),
+            Token::Double(digits) => self.out.extend_from_slice(&[b"(double) ", digits].concat()),
+            Token::Integer(digits) | Token::BigNumber(digits) => self.out.extend_from_slice(digits),
+        }
     }
 
-    fn value(&mut self) {
-        let line = self.take(memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len()));
-        let Some((&kind, content)) = line.split_first() else { return };
-        let len = parse_i64(content).and_then(|len| usize::try_from(len).ok());
-        match (kind, len) {
-            (b'$' | b'=', Some(len)) => {
-                let text = self.take(len);
-                repr_into(&mut self.out, text);
-            }
-            (b'*' | b'>', Some(len)) => self.items("[", len, Self::value, "]"),
-            (b'~', Some(len)) => self.items("~(", len, Self::value, ")"),
-            (b'%' | b'|', Some(len)) => self.items("{", len, Self::pair, "}"),
-            (b'$' | b'*', None) => self.out.extend_from_slice(b"NULL"),
-            (b'_', _) => self.out.extend_from_slice(b"(null)"),
-            (b'#', _) if content == b"t" => self.out.extend_from_slice(b"#true"),
-            (b'#', _) => self.out.extend_from_slice(b"#false"),
-            (b',', _) => self.out.extend_from_slice(&[b"(double) ", content].concat()),
-            (b':' | b'(', _) => self.out.extend_from_slice(content),
-            _ => repr_into(&mut self.out, line),
-        }
+    fn quoted(&mut self, prefix: &[u8], text: &[u8]) {
+        repr_into(&mut self.out, &[prefix, &text[..text.len().min(self.room)]].concat());
     }
 
     fn pair(&mut self) {
@@ -143,7 +139,7 @@ impl<'r> ReplyText<'r> {
     fn items(&mut self, open: &str, count: usize, item: fn(&mut Self), close: &str) {
         self.out.extend_from_slice(open.as_bytes());
         for index in 0..count {
-            if self.rest.is_empty() {
+            if self.out.len() > self.room {
                 return;
             }
             if index > 0 {

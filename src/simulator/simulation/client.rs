@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base::io::net::{Poll, Stream, Token, net};
 use base::io::simulated::{self, HostId};
-use base::resp::write_command;
+use base::resp::{self, ReplyReader, write_command};
 use base::text::split_args;
 
 use super::{SENTINEL_PORT, address, ms, tasks};
@@ -30,27 +30,29 @@ pub enum Reply {
 impl Reply {
     /// Takes the first reply from `input`. Returns `None` if it is incomplete.
     pub fn parse(input: &mut &[u8]) -> Option<Reply> {
-        let end = memchr::memmem::find(input, b"\r\n")?;
-        let kind = input[0];
-        let line = String::from_utf8_lossy(&input[1..end]).into_owned();
-        *input = &input[end + 2..];
-        Some(match (kind, line.parse::<i64>()) {
-            (b'+', _) => Reply::Text(line),
-            (b'-', _) => Reply::Error(line),
-            (b':', Ok(number)) => Reply::Integer(number),
-            (b'$' | b'*', Ok(-1)) | (b'_', _) => Reply::Nil,
-            (b'*' | b'>' | b'%', Ok(count)) => {
-                let count = if kind == b'%' { 2 * count } else { count };
-                Reply::Array((0..count).map(|_| Reply::parse(input)).collect::<Option<_>>()?)
+        let length = resp::Scanner::default().scan(input).expect("a valid reply")?;
+        Reply::read(&mut ReplyReader::new(input.split_off(..length)?))
+    }
+
+    fn read(reader: &mut ReplyReader<'_>) -> Option<Reply> {
+        let lossy = |text| String::from_utf8_lossy(text).into_owned();
+        let elements = |reader: &mut ReplyReader<'_>, len: usize| {
+            (0..len).map(|_| Reply::read(reader)).collect::<Option<_>>()
+        };
+        Some(match reader.token()? {
+            resp::Token::Simple(text) => Reply::Text(lossy(text)),
+            resp::Token::Error(text) => Reply::Error(lossy(text)),
+            resp::Token::Integer(digits) => Reply::Integer(lossy(digits).parse().expect("digits")),
+            resp::Token::Null | resp::Token::Resp2Null => Reply::Nil,
+            resp::Token::Array(len) | resp::Token::Push(len) => {
+                Reply::Array(elements(reader, len)?)
             }
-            (b'$', Ok(length)) => {
-                let text = &input.split_off(..length as usize + 2)?[..length as usize];
-                match String::from_utf8(text.to_vec()) {
-                    Ok(text) => Reply::Text(text),
-                    Err(error) => Reply::Binary(error.into_bytes()),
-                }
-            }
-            _ => panic!("not a reply: {}{line}", kind as char),
+            resp::Token::Map(len) => Reply::Array(elements(reader, 2 * len)?),
+            resp::Token::Bulk(len) => match String::from_utf8(reader.string(len)?.to_vec()) {
+                Ok(text) => Reply::Text(text),
+                Err(error) => Reply::Binary(error.into_bytes()),
+            },
+            other => panic!("an unexpected type of reply: {other:?}"),
         })
     }
 

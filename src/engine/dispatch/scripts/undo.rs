@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use base::numbers::{parse_i64, write_double};
-use base::resp::{Args, Error, Output, OwnedArgs};
+use base::resp::{Args, Error, Output, OwnedArgs, ReplyReader, Token};
 use clients::Client;
 use config::acl::Access;
 use persistence::snapshot::file_dialect;
@@ -179,15 +179,13 @@ impl UndoLog {
             return;
         };
 
-        let bytes = Vec::from_iter(reply.iter()).concat();
-        let mut rest = &bytes[..];
-        while let Some(end) = rest.iter().position(|&byte| byte == b'\r') {
-            let bulk_len = rest[..end].strip_prefix(b"$").and_then(parse_index);
-            rest = &rest[end + 2..];
-            if let Some(len) = bulk_len {
+        let mut reader = ReplyReader::of_output(reply);
+        while let Some(token) = reader.token() {
+            if let Token::Bulk(len) = token
+                && let Some(member) = reader.string(len)
+            {
                 let old = OldElement::Member(Some(expiries.next().flatten()));
-                parts.elements.entry(rest[..len].to_vec()).or_insert(old);
-                rest = &rest[len + 2..];
+                parts.elements.entry(member.to_vec()).or_insert(old);
             }
         }
     }
