@@ -3,12 +3,12 @@
 //!
 //! - [`io`] wraps every use of sockets, files, threads and clocks, so that the simulator can
 //!   replace all of them.
-//! - [`resp`] parses requests and encodes replies in RESP2 and RESP3.
+//! - [`resp`] parses requests, and encodes and decodes replies in RESP2 and RESP3.
 //! - [`slots`] maps keys to hash slots, for both the keyspace and the cluster.
 //! - [`alloc`] installs the allocator and accounts for memory.
 //! - [`budget`] limits the time and memory of a request.
 //! - The remaining modules are small building blocks: numbers, hashing, glob patterns, checksums,
-//!   compression and random numbers.
+//!   compression, sorting and random numbers.
 //!
 //! The feature `testing` adds the simulated I/O and helpers for the tests of other crates. Only
 //! dev-dependencies enable it, so a release binary does not contain that code.
@@ -35,6 +35,7 @@ pub mod redact;
 pub mod resp;
 pub mod rng;
 pub mod slots;
+pub mod sort;
 pub mod text;
 pub mod vectors;
 

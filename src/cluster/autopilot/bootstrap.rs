@@ -17,6 +17,7 @@
 use std::hash::Hasher;
 
 use base::rng::Rng;
+use base::sort::CompactSort;
 use consensus::shard::Term;
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +135,7 @@ impl<'a> Quorum<'a> {
     /// Drafts a new bootstrap config for these nodes.
     fn draft(&self, shape: Shape, rng: &mut Rng) -> BootstrapConfig {
         let mut nodes = self.0.clone();
-        nodes.sort_by_key(|&(answer, _)| (&answer.address.ip, answer.address.bus_port));
+        nodes.compact_sort_by_key(|&(answer, _)| (&answer.address.ip, answer.address.bus_port));
         let domains = view::number_domains(
             nodes.iter().map(|(answer, candidate)| (&*candidate.zone, &*answer.address.ip)),
         );

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use base::format;
+use base::sort::CompactSort;
 use serde::{Deserialize, Serialize};
 
 use crate::planner::PlanWarning;
@@ -70,7 +71,7 @@ pub(super) fn warnings<'a>(
 /// probably the wrong one.
 fn warning(name: &str, values: BTreeMap<&str, Holders<'_>>) -> PlanWarning {
     let mut values: Vec<_> = values.into_iter().collect();
-    values.sort_by_key(|(_, holders)| holders.count);
+    values.compact_sort_by_key(|(_, holders)| holders.count);
     let values = values.into_iter().map(|(value, holders)| (value, holders.example, holders.count));
     PlanWarning::different_setting(name, values)
 }

@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
+use base::sort::CollectByInserting;
+
 use super::local_issues::LocalIssue;
 use super::status::{AutopilotActivity, PlanStatus, Timeline};
 use super::view::name;
@@ -259,7 +261,7 @@ impl HealthIssues {
             .chain(PossibleLoss::all(cluster).map(|loss| from_loss(loss, cluster)))
             .chain(of_status(status))
             .chain(failovers)
-            .collect();
+            .collect_by_inserting();
 
         let old = std::mem::replace(&mut self.list, list);
         if old != self.list {
@@ -314,7 +316,8 @@ impl HealthIssues {
     /// Adds an event to the timeline for each issue of the `old` list that has been resolved.
     fn note_ended(&self, old: &BTreeSet<HealthIssue>, timeline: &mut Timeline, now_ms: u64) {
         // Compare by kind and node, because an ongoing issue changes with its node's address.
-        let lasting: BTreeSet<_> = self.iter().map(|issue| (issue.kind, issue.node)).collect();
+        let lasting: BTreeSet<_> =
+            self.iter().map(|issue| (issue.kind, issue.node)).collect_by_inserting();
         let has_ended = |issue: &&HealthIssue| {
             !matches!(issue.kind, HealthIssueKind::Failover | HealthIssueKind::Planner)
                 && !lasting.contains(&(issue.kind, issue.node))

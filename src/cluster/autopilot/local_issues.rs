@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::format;
 use base::limits::SLOTS;
+use base::sort::CollectByInserting;
 use serde::{Deserialize, Serialize};
 
 use super::health_issues::{HealthIssueKind, IssueCause};
@@ -204,7 +205,7 @@ impl OwnIssues {
     ) -> Vec<LocalIssue> {
         let with_start_time =
             |issue: LocalIssue| (issue, self.0.get(&issue).copied().unwrap_or(now_ms));
-        self.0 = present.into_iter().map(with_start_time).collect();
+        self.0 = present.into_iter().map(with_start_time).collect_by_inserting();
 
         let if_persistent = |(&issue, &since_ms): (&LocalIssue, &u64)| {
             (now_ms - since_ms >= issue.patience_ms(node_timeout_ms)).then_some(issue)
@@ -254,7 +255,7 @@ impl LocalIssues {
 
         let repeat_ms = scaled_ms(REPEAT_MS, cluster);
         let issues: BTreeSet<LocalIssue> =
-            own.iter().copied().filter(|issue| issue.is_sent()).collect();
+            own.iter().copied().filter(|issue| issue.is_sent()).collect_by_inserting();
         let is_due = !issues.is_empty() && now_ms - self.sent_ms >= repeat_ms;
         if is_due || issues != self.sent {
             // Send directly, because the outbox is not drained during a busy script.

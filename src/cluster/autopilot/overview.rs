@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use base::sort::CollectByInserting;
 use base::{bounds, format};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -121,7 +122,7 @@ impl Overview {
         let nodes: BTreeMap<_, _> = reports
             .iter()
             .filter_map(|(&id, received)| Some((id, received.report.facts.metrics.clone()?)))
-            .collect();
+            .collect_by_inserting();
         if !nodes.is_empty() {
             self.nodes = nodes;
             self.updated_ms = now_ms;

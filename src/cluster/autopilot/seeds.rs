@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use base::format;
+use base::sort::CollectByInserting;
 
 use super::joining::{Greeting, Stage};
 use crate::protocol::{
@@ -228,7 +229,7 @@ impl Seeds {
             let reached = cluster.nodes().iter().filter(|(_, node)| is_reached(node, cluster));
             let reached: BTreeMap<(&str, u16), NodeId> = reached
                 .map(|(_, node)| ((&*node.address.ip, node.address.bus_port), node.id))
-                .collect();
+                .collect_by_inserting();
             for (address, probe) in &mut probes {
                 let node = reached.get(&(&address.ip().to_string(), address.port())).copied();
                 probe.node = node.or(probe.node);
@@ -331,7 +332,10 @@ impl Seeds {
                 address.port()
             ));
         }
-        Ok(self.answers().map(|(address, answer)| (answer.node, (address, answer))).collect())
+        Ok(self
+            .answers()
+            .map(|(address, answer)| (answer.node, (address, answer)))
+            .collect_by_inserting())
     }
 
     /// Meets the nodes of this cluster that answer a probe, but are unknown or out of reach.

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use base::sort::CompactSort;
+
 use super::report::{Report, SlotMeasurement};
 use super::{AutopilotSettings, differences};
 use crate::planner::{
@@ -75,7 +77,7 @@ impl ViewSnapshot {
         };
         let mut nodes: Vec<(NodeIndex, &ClusterNode)> =
             cluster.nodes().iter().filter(is_in_view).collect();
-        nodes.sort_unstable_by_key(|(_, node)| node.id);
+        nodes.compact_sort_by_key(|(_, node)| node.id);
         let ids: Vec<NodeId> = nodes.iter().map(|(_, node)| node.id).collect();
 
         let index_of = |node: NodeIndex| ids.binary_search(&cluster.nodes()[node].id).ok();

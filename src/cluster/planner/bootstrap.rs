@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::limits::SLOTS;
+use base::sort::CompactSort;
 
 use super::Shape;
 
@@ -45,7 +46,7 @@ pub fn arrange(
         Some(first) => {
             let mut other_nodes: Vec<usize> =
                 (0..domains.len()).filter(|&node| node != first).collect();
-            other_nodes.sort_by_key(|&other| domains[other] == domains[first]);
+            other_nodes.compact_sort_by_key(|&other| domains[other] == domains[first]);
             vec![[&[first], &other_nodes[..size - 1]].concat()]
         }
     };
@@ -132,7 +133,7 @@ pub(super) fn group(
         }
 
         // The primary comes from the chosen domain that has the fewest primaries so far.
-        chosen.sort_by_key(|&domain| primaries[domain]);
+        chosen.compact_sort_by_key(|&domain| primaries[domain]);
         primaries[chosen[0]] += 1;
         // The first nodes of a domain become the primaries, as people expect.
         let primary = free[chosen[0]].pop_front();

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use base::limits::SLOTS;
+use base::sort::CompactSort;
 use consensus::shard::VOTERS_MIN;
 
 use super::{ClusterView, Index, Liveness, PlannerNode, Shape};
@@ -211,7 +212,7 @@ impl<'a> Layout<'a> {
             (slots > 0, !has_leaver(shard), self.staying_in(shard).count(), slots)
         };
         let mut order: Vec<&Shard> = self.shards.iter().collect();
-        order.sort_by_cached_key(|shard| Reverse(merit(shard)));
+        order.compact_sort_by_cached_key(|shard| Reverse(merit(shard)));
 
         let must_dissolve = |&(rank, shard): &(usize, &Shard)| {
             if self.is_manual() {

@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::sort::CompactSort;
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
@@ -149,7 +150,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
         let counts = layout.staying_in(shard).count()..size;
         vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
     }
-    vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
+    vacancies.compact_sort_by_key(|&(is_empty, count, _)| (is_empty, count));
 
     // The free spares in each failure domain, and the domains of the spares given to each shard.
     let mut free: BTreeMap<usize, BTreeSet<Index>> = BTreeMap::new();

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::sort::{CollectByInserting, CompactSort};
 use consensus::shard::VOTERS_MIN;
 
 use super::layout::{Layout, Shard};
@@ -103,7 +104,8 @@ fn distinct<'a>(layout: &'a Layout<'_>) -> Vec<&'a Shard> {
         domains[1..].sort_unstable();
         (layout.has_slots(shard), domains)
     };
-    let shards: BTreeMap<_, &Shard> = layout.lasting().map(|shard| (key(shard), shard)).collect();
+    let shards: BTreeMap<_, &Shard> =
+        layout.lasting().map(|shard| (key(shard), shard)).collect_by_inserting();
     shards.into_values().collect()
 }
 
@@ -211,7 +213,7 @@ fn better_primary(layout: &Layout<'_>, is_trusted: impl Fn(Index) -> bool) -> Op
 
     // Search breadth-first over the domains, starting with those that have the most primaries.
     let mut starts: Vec<usize> = (0..counts.len()).filter(|&domain| counts[domain] > 1).collect();
-    starts.sort_by_key(|&domain| std::cmp::Reverse(counts[domain]));
+    starts.compact_sort_by_key(|&domain| std::cmp::Reverse(counts[domain]));
     let mut is_seen = vec![false; counts.len()];
     for start in starts {
         let mut queue = VecDeque::from([start]);

@@ -9,6 +9,7 @@ use std::ops::Range;
 use base::limits::SLOTS;
 use base::rng::Rng;
 use base::slots::Slot;
+use base::sort::CollectByInserting;
 use consensus::shard::{SavedShard, Term};
 use consensus::slot_map::SlotCommand;
 use serde::{Deserialize, Serialize};
@@ -147,14 +148,14 @@ impl Cluster {
             saved.config != Default::default() || (keeps_promise && saved.promised.is_some());
 
         let nodes = || self.peers.nodes.values();
-        let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect();
+        let in_use: BTreeSet<ShardId> = nodes().map(|node| node.shard).collect_by_inserting();
         let shards = self.leaders.records().iter().filter(|(shard, _)| in_use.contains(shard));
         let lost = nodes().filter(|node| node.is(NodeFlags::NOADDR) && !node.lost_ip.is_empty());
 
         let (affiliation, first_place) = self.peers.saved();
         Additions {
             member: if is_member { saved.clone() } else { SavedShard::default() },
-            shards: shards.map(|(&shard, record)| (shard, record.clone())).collect(),
+            shards: shards.map(|(&shard, record)| (shard, record.clone())).collect_by_inserting(),
             slot_map: None,
             lost_addresses: lost
                 .map(|node| LostAddress { node: node.id, ip: node.lost_ip.clone() })

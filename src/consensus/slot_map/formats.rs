@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 
 use base::bounds;
+use base::sort::CollectByInserting;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ranges::RangeMap;
@@ -104,7 +105,9 @@ impl<'de, Id: Deserialize<'de> + Ord> Deserialize<'de> for ShardTerms<Id> {
         struct Epoch(#[serde(deserialize_with = "bounds::epoch")] u64);
 
         let terms = BTreeMap::<Id, Epoch>::deserialize(input)?;
-        Ok(ShardTerms(terms.into_iter().map(|(shard, Epoch(epoch))| (shard, epoch)).collect()))
+        Ok(ShardTerms(
+            terms.into_iter().map(|(shard, Epoch(epoch))| (shard, epoch)).collect_by_inserting(),
+        ))
     }
 }
 

@@ -137,6 +137,8 @@ mod slot;
 use std::collections::BTreeMap;
 use std::mem::take;
 
+use base::sort::CollectByInserting;
+
 pub use self::commands::{Leftovers, RefusalReason, SlotCommand, SlotRefusal};
 pub use self::formats::{
     CopyState, LocalView, MoveKind, SavedSlotMap, ShardEnd, ShardTerms, SlotAnswer, SlotGossip,
@@ -696,7 +698,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         }
 
         let message = |body| SlotMessage { gossip: self.gossip(&body), nonce, body };
-        bodies.into_iter().map(|(shard, body)| (shard, message(body))).collect()
+        bodies.into_iter().map(|(shard, body)| (shard, message(body))).collect_by_inserting()
     }
 
     /// Answers the questions from the primary of shard `from`. Send the result even if its body is

@@ -6,6 +6,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::iter::{from_fn, once};
 
+use base::sort::CompactSort;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The number of hash slots.
@@ -220,6 +221,11 @@ fn skip_to(spans: &[(SlotSpan, usize)], slot: u16) -> &[(SlotSpan, usize)] {
     &spans[near.unwrap_or_else(|| spans.partition_point(|(span, _)| span.last < slot))..]
 }
 
+/// Not a method of the generic [`RangeMap`], so that the sort is compiled only once.
+fn sort_spans(spans: &mut [(SlotSpan, usize)]) {
+    spans.sort_by_key(|(span, _)| span.first);
+}
+
 /// Adds a range with the value `values[index]`, or extends the last range if it has that value.
 fn append<T: PartialEq>(
     spans: &mut Vec<(SlotSpan, usize)>,
@@ -297,7 +303,7 @@ impl<T: Clone + PartialEq> RangeMap<T> {
         let kept = overlaps(&self.spans[start..end], &gaps.spans);
         let mut parts: Vec<_> = kept.map(|(span, (index, _))| (span, index)).collect();
         parts.extend(other.spans.iter().map(|&(span, index)| (span, indexes[index])));
-        parts.sort_by_key(|(span, _)| span.first);
+        sort_spans(&mut parts);
 
         let mut rebuilt = Vec::with_capacity(parts.len());
         for (span, index) in parts {
@@ -359,7 +365,7 @@ impl<'de, T: Deserialize<'de> + Clone + PartialEq> Deserialize<'de> for RangeMap
             }
         }
 
-        ranges.sort_by_key(|(span, _)| span.first);
+        ranges.compact_sort_by_key(|(span, _)| span.first);
         let ranges = ranges.into_iter().map(|(span, value)| (span, value.clone()));
         RangeMap::parse(ranges).ok_or_else(invalid)
     }

@@ -14,6 +14,7 @@ use super::certificate::{Certificate, TlsRole, Validity};
 use super::failures::explain;
 use super::trust::Trust;
 use super::{ClientAuth, TlsSettings, files};
+use crate::sort::CompactSort;
 
 /// A certificate expires soon if less than its lifetime divided by this is left. Tools renew
 /// certificates earlier, typically when a third is left, however short the lifetime is.
@@ -129,7 +130,7 @@ impl Credentials {
         let mut candidates: Vec<Validity> = all.iter().map(Certificate::validity).collect();
         let own_until_s = candidates[0].until_s;
         candidates.retain(|validity| validity.until_s <= own_until_s);
-        candidates.sort_by_key(|validity| validity.until_s);
+        candidates.compact_sort_by_key(|validity| validity.until_s);
         candidates.into_iter().rfind(|validity| self.verify(role, validity.until_s).is_ok())
     }
 

@@ -12,6 +12,7 @@ use rustls::sign::CertifiedKey;
 
 use super::verify::public_key;
 use super::{TlsIdentity, TlsSettings};
+use crate::sort::CompactSort;
 use crate::text::strerror;
 
 /// Largest file that is read.
@@ -108,7 +109,7 @@ pub(super) fn authorities_of(directory: &Path) -> Result<Vec<PathBuf>, String> {
         .map_err(|error| format!("{}: {}", directory.display(), strerror(&error)))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.retain(|path| is_hashed(path) && path.is_file());
-    files.sort();
+    files.compact_sort();
     Ok(files)
 }
 

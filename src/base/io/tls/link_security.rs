@@ -7,6 +7,7 @@ use rustls::server::Acceptor;
 
 use super::credentials::Credentials;
 use super::{ClientAuth, Tls, TlsSettings, secret};
+use crate::sort::CompactSort;
 
 /// The first byte of a TLS handshake. A packet of the bus begins with another byte.
 const HANDSHAKE_RECORD: u8 = 22;
@@ -45,7 +46,7 @@ impl LinkSecurity {
 
         let mut modes =
             settings.cluster_secrets.iter().map(mode_for).collect::<Result<Vec<_>, _>>()?;
-        modes.sort_by_key(LinkSecurity::is_plain);
+        modes.compact_sort_by_key(LinkSecurity::is_plain);
         Ok(modes)
     }
 

@@ -5,6 +5,8 @@
 
 use std::cmp::Reverse;
 
+use base::sort::CompactSort;
+
 use super::{Party, Transfer};
 use crate::planner::{KeyOnNode, PlanWarning, SlotUse};
 
@@ -66,7 +68,7 @@ fn hot_slots<'a>(party: &Party<'a>, load: u64) -> Vec<&'a SlotUse> {
         usage.load > load / HOT_DIVISOR && usage.bytes <= bytes_max && !is_new
     };
     let mut slots: Vec<&SlotUse> = party.node.slots.iter().filter(may_move).collect();
-    slots.sort_by_key(|usage| Reverse(usage.load));
+    slots.compact_sort_by_key(|usage| Reverse(usage.load));
     slots
 }
 

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use base::numbers::bytes_to_human;
+use base::sort::CompactSort;
 
 use super::stock::{Request, Stock};
 use super::{BalanceMode, Party, Transfer};
@@ -98,7 +99,9 @@ fn shares(parties: &[Party<'_>], measure: Measure) -> (Vec<i64>, i64) {
         .map(|(index, party)| (index, heaviest(party).unwrap_or(0).into()))
         .collect();
     // Sort by the heaviest slot relative to the capacity, as a fixed-point number.
-    order.sort_by_key(|&(index, heaviest)| Reverse((heaviest << 40) / capacity(&parties[index])));
+    order.compact_sort_by_key(|&(index, heaviest)| {
+        Reverse((heaviest << 40) / capacity(&parties[index]))
+    });
 
     // Hand out the shares in that order, so that what an oversized slot takes is deducted before
     // the rest is divided. `weight` and `room` are what remains for the parties still to come.

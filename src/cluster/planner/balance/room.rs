@@ -4,6 +4,8 @@
 //! A [`Party`] is a shard that takes part in the rebalance. It is *dissolving* if it must give away
 //! all its slots.
 
+use base::sort::CompactSort;
+
 use super::{Party, Transfer};
 use crate::planner::{Footprint, Plan, PlanWarning};
 
@@ -78,7 +80,7 @@ pub(super) fn next_transfers(
 ) -> Vec<Transfer> {
     // The memory usage of full caches does not show which of them has already received slots, so
     // order them by slots per byte of capacity, as a fixed-point number.
-    transfers.sort_by_key(|transfer| {
+    transfers.compact_sort_by_key(|transfer| {
         let target = &parties[transfer.target];
         let slots = target.node.slots.len() as u64;
         (target.free_bytes() == 0).then(|| (slots << 48) / target.limit_bytes())

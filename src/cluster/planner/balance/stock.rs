@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use base::slots::Slot;
+use base::sort::CompactSort;
 
 /// A slot is heavy if it exceeds both this multiple of the mean weight and `HEAVY_PERCENT` of its
 /// shard's weight.
@@ -63,7 +64,7 @@ impl Stock {
             (total / slots.len().max(1) as i64 * HEAVY_FACTOR).max(total / 100 * HEAVY_PERCENT);
         let (mut heavy, light): (Vec<_>, Vec<_>) =
             slots.into_iter().partition(|&(_, weight)| weight > limit);
-        heavy.sort_by_key(|&(_, weight)| Reverse(weight));
+        heavy.compact_sort_by_key(|&(_, weight)| Reverse(weight));
         Stock { heavy, light_weight: sum(&light), light: light.into() }
     }
 

@@ -28,6 +28,7 @@ use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
 use base::rng::Rng;
+use base::sort::CollectByInserting;
 use consensus::shard::{Ballot, JointConfig, Term, VoteRefusal, Voter};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -104,7 +105,7 @@ impl ShardRecord {
         let mut hasher = SipHasher13::new();
         (shard, self.term, &self.voter.config).hash(&mut hasher);
         let later = self.candidates.iter().filter(|&&term| Some(term) > self.term);
-        later.collect::<BTreeSet<_>>().hash(&mut hasher);
+        later.collect_by_inserting::<BTreeSet<_>>().hash(&mut hasher);
         hasher.finish()
     }
 

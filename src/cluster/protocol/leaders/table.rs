@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use base::sort::CollectByInserting;
 use consensus::slot_map::ShardEnd;
 
 use crate::protocol::{
@@ -98,7 +99,10 @@ impl Leaders {
             Leader { index, id: node.id, is_primary: node.is_primary(), software: node.software }
         };
         let table = LeaderTable {
-            shards: best.into_iter().map(|(shard, index)| (shard, leader(index))).collect(),
+            shards: best
+                .into_iter()
+                .map(|(shard, index)| (shard, leader(index)))
+                .collect_by_inserting(),
             is_mixed: nodes.need_redis_rules(),
         };
         let before = std::mem::replace(&mut self.table, table);

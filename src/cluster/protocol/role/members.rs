@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use base::sort::CollectByInserting;
 use consensus::shard::{
     Acks, CampaignOptions, ElectionProof, LEASE_MS_MAX, LossPolicy, MemberStatus, ProofRules,
     Quorum, ReportedRole, ShardConditions, Term,
@@ -526,7 +527,7 @@ impl Role {
         let config = &self.shard.saved().config;
         let members = config.electing().flat_map(|quorum| &quorum.members);
         let mut peers: BTreeSet<NodeIndex> =
-            members.filter_map(|id| cx.peers.nodes.find(id)).collect();
+            members.filter_map(|id| cx.peers.nodes.find(id)).collect_by_inserting();
         if self.has_members() || config.members.version.is_some() {
             peers.extend(self.members(cx).shard_nodes());
         }

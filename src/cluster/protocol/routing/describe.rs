@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use base::sort::CompactSort;
 use base::text::repr;
 
 use crate::protocol::store::IP_BYTES_MAX;
@@ -108,7 +109,7 @@ impl Router<'_> {
         let outgoing = self.routing.slots().migrating().map(|(slot, to)| (slot, '>', id(to)));
         let incoming = self.routing.slots().importing().map(|(slot, from)| (slot, '<', id(from)));
         let mut open: Vec<_> = outgoing.chain(incoming).collect();
-        open.sort_by_key(|(slot, ..)| *slot);
+        open.compact_sort_by_key(|(slot, ..)| *slot);
         for (slot, direction, node) in open {
             let _ = write!(line, " [{}-{direction}-{node}]", slot.0);
         }

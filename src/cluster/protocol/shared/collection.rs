@@ -15,6 +15,7 @@
 
 use std::collections::BTreeSet;
 
+use base::sort::CompactSort;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -171,7 +172,7 @@ impl SharedItems {
         let items = self.items.iter().map(|(item, _)| item);
         let mut tombstones =
             Vec::from_iter(items.filter(|item| item.is_collectable() && item.is_tombstone()));
-        tombstones.sort_by_key(|item| std::cmp::Reverse(item.version));
+        tombstones.compact_sort_by_key(|item| std::cmp::Reverse(item.version));
 
         let mut library_bytes = 0;
         let mut other_bytes = 0;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
+use base::sort::CollectByInserting;
 use consensus::slot_map::{
     PeerShard, RangeMap, ShardEnd, SlotGossip, SlotSpan, Slots, VersionKind,
 };
@@ -112,7 +113,11 @@ impl SlotStates {
     /// just dissolved.
     pub(crate) fn known_ends(&self) -> BTreeMap<ShardId, ShardEnd> {
         let for_others = |end| if end == ShardEnd::Left { ShardEnd::Dissolved } else { end };
-        self.map().ended().iter().map(|(&shard, &end)| (shard, for_others(end))).collect()
+        self.map()
+            .ended()
+            .iter()
+            .map(|(&shard, &end)| (shard, for_others(end)))
+            .collect_by_inserting()
     }
 
     /// Merges the ended shards that a peer knows. Without this, ownership recovery would wait
@@ -156,6 +161,6 @@ impl SlotStates {
         };
 
         let is_other = |&(shard, _): &(ShardId, _)| shard != nodes.me().shard && !self.is_group;
-        leaders.primaries().filter(is_other).map(peer).collect()
+        leaders.primaries().filter(is_other).map(peer).collect_by_inserting()
     }
 }

@@ -5,6 +5,7 @@
 //! those without one come last.
 
 use base::alloc::Mover;
+use base::sort::CompactSort;
 
 use super::EXPIRIES_MS;
 use crate::data::listpack::{self, Cursor, Element, Listpack};
@@ -35,7 +36,7 @@ impl Triplets {
         }
         assert!(expiries.next().is_none(), "the expiries have the order of the fields");
 
-        entries.sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
+        entries.compact_sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
         let mut triplets = Listpack::new();
         triplets.append(|out| {
             for &(field, value, expiry) in &entries {

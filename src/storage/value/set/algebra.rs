@@ -6,6 +6,8 @@
 
 use std::collections::HashSet;
 
+use base::sort::CompactSort;
+
 use super::{LiveSet, Member, Set, SetLimits};
 use crate::data::hyperloglog;
 use crate::data::intset::Intset;
@@ -121,7 +123,7 @@ pub fn difference(sets: &[Option<LiveSet<'_>>], limits: SetLimits) -> Set {
     let removal_cost = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
     if lookup_cost <= removal_cost {
         // Large sets are checked first, because they are more likely to contain a member.
-        others.sort_by_key(|set| std::cmp::Reverse(set.len()));
+        others.compact_sort_by_key(|set| std::cmp::Reverse(set.len()));
         let is_only_in_first =
             |member: &Element<'_>| !others.iter().any(|set| set.contains_element(*member));
         return grown_from_intset(first.iter().filter(is_only_in_first).collect(), limits);
@@ -142,7 +144,7 @@ pub fn difference(sets: &[Option<LiveSet<'_>>], limits: SetLimits) -> Set {
 /// Iterates over the intersection of all sets, in the order of the smallest set. There must be at
 /// least one set.
 pub fn intersection<'a>(mut sets: Vec<LiveSet<'a>>) -> impl Iterator<Item = Element<'a>> {
-    sets.sort_by_key(|set| set.len());
+    sets.compact_sort_by_key(|set| set.len());
     let mut sets = sets.into_iter();
     let smallest = sets.next();
     let others: Vec<LiveSet<'_>> =
@@ -170,7 +172,7 @@ pub fn stored_intersection(sets: Vec<LiveSet<'_>>, limits: SetLimits) -> Set {
 /// Counts the distinct members of all sets, up to `limit`.
 pub fn union_len(sets: &[Option<LiveSet<'_>>], limit: usize) -> usize {
     let mut sets: Vec<_> = sets.iter().flatten().collect();
-    sets.sort_by_key(|set| set.len());
+    sets.compact_sort_by_key(|set| set.len());
 
     // The members of the largest set need neither be visited nor remembered.
     let Some(largest) = sets.pop() else { return 0 };

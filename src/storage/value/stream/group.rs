@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use base::alloc::{self, Mover};
+use base::sort::CompactSort;
 use slab::Slab;
 
 use super::{IdMap, StreamCounters};
@@ -330,7 +331,7 @@ impl ConsumerGroup {
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer.is_none());
         // `take` ends the scan at the last released entry.
         let mut released: Vec<_> = released.take(self.released_len).collect();
-        released.sort_by_key(|(id, pending)| pending.rank(*id));
+        released.compact_sort_by_key(|(id, pending)| pending.rank(*id));
         released.into_iter().map(|(id, pending)| (id, pending.delivery_count)).collect()
     }
 

@@ -3,6 +3,8 @@
 
 use std::collections::HashSet;
 
+use base::sort::CompactSort;
+
 use super::{Zset, ZsetLimits};
 use crate::data::listpack::Element;
 use crate::value::scored::ScoresBuilder;
@@ -95,7 +97,7 @@ pub type WeightedSource<'a> = (ZsetSource<'a>, f64);
 /// Sources with equal size keep their order. In Redis, this is also true if there are few sources.
 fn by_size<'a>(sources: &[WeightedSource<'a>]) -> Vec<WeightedSource<'a>> {
     let mut sorted = sources.to_vec();
-    sorted.sort_by_key(|(source, _)| source.len());
+    sorted.compact_sort_by_key(|(source, _)| source.len());
     sorted
 }
 
@@ -142,7 +144,7 @@ pub fn intersection(
 /// Returns the size of the intersection. Stops counting at `limit`.
 pub fn intersection_len(sources: &[ZsetSource<'_>], limit: usize) -> usize {
     let mut sorted = sources.to_vec();
-    sorted.sort_by_key(ZsetSource::len);
+    sorted.compact_sort_by_key(ZsetSource::len);
     let Some((smallest, others)) = sorted.split_first() else { return 0 };
     let mut digits = itoa::Buffer::new();
     let everywhere = smallest.iter().filter(|(member, _)| {
@@ -168,7 +170,7 @@ pub fn difference(sources: &[ZsetSource<'_>], limits: ZsetLimits) -> Zset {
             .collect();
 
         // The largest sources are the most likely to contain a member.
-        large.sort_by_key(|source| std::cmp::Reverse(source.len()));
+        large.compact_sort_by_key(|source| std::cmp::Reverse(source.len()));
         for (member, score) in
             first.iter().filter(|(member, _)| !in_small.contains(&member.canonical()))
         {
