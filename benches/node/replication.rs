@@ -5,7 +5,7 @@ use std::time::Instant;
 use bench::measure::{Watch, rest};
 use bench::{Core, Options, Result, Rows, Server, Spec, Subcommand, Table, rounds};
 use harness::Client;
-use rustix::process::{Pid, setpriority_process};
+use rustix::process::setpriority_process;
 
 use crate::data::{key, text};
 
@@ -49,7 +49,7 @@ fn start_both(spec: &Spec) -> Result<[Server; 2]> {
     let spec = spec.with("--repl-diskless-sync-delay 0");
     let replica = spec.on(Core::Client).launch()?;
     // The replica shares its core with the clients, which must see only the primary's delays.
-    setpriority_process(Some(Pid::from_child(&replica.child)), 19)?;
+    setpriority_process(Some(replica.child.pid()), 19)?;
     Ok([spec.launch()?, replica])
 }
 

@@ -6,18 +6,16 @@ the library sends nor the replies to them.
 """
 
 import fnmatch
-import os
 import pathlib
 import socket
-import subprocess
 import tempfile
-import time
 import tracemalloc
 
 import pytest
 import redis
 
 import stubs
+from servers import HOST, ChildProcess, free_port
 
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 # The ports on which the suites expect their Docker containers.
@@ -31,8 +29,7 @@ class Server:
     """A server process on a free port, with its files in a temporary directory."""
 
     def __init__(self, binary, topology):
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.port = probe.getsockname()[1]
+        self.port = free_port()
 
         ports = ["--port", str(self.port)]
         if topology != "single":
@@ -42,28 +39,19 @@ class Server:
             ports += ["--cluster-databases", "0"]
 
         self.directory = tempfile.TemporaryDirectory()
-        self.log = pathlib.Path(self.directory.name, "server.log")
+        directory = self.directory.name
         command = ["setpriv", "--pdeathsig", "KILL", binary, *ports,
-                   "--bind", "127.0.0.1", "--save", "", "--enable-debug-command", "yes"]
-        with open(self.log, "wb") as log:
-            self.process = subprocess.Popen(
-                command, cwd=self.directory.name, stdout=log, stderr=log,
-                env={**os.environ, "TMPDIR": self.directory.name})
+                   "--bind", HOST, "--save", "", "--enable-debug-command", "yes"]
+        self.child = ChildProcess(command, directory, f"{directory}/server.log", {"TMPDIR": directory})
 
     def wait_until_ready(self):
-        deadline = time.monotonic() + STARTUP_TIMEOUT_S
-        while self.process.poll() is None and time.monotonic() < deadline:
-            try:
-                with redis.Redis(port=self.port) as client:
-                    client.flushall()
-                return
-            except redis.RedisError:
-                time.sleep(0.1)
-        pytest.exit(f"the server did not start:\n{self.log.read_text()}")
+        try:
+            self.child.connect_when_ready(self.port, ["FLUSHALL"], STARTUP_TIMEOUT_S).close()
+        except AssertionError:
+            pytest.exit(f"the server did not start:\n{self.child.output()}")
 
     def stop(self):
-        self.process.kill()
-        self.process.wait()
+        self.child.kill()
         self.directory.cleanup()
 
 
@@ -139,8 +127,8 @@ class Verdict:
             self.passed += 1
 
     def pytest_sessionfinish(self, session):
-        if self.server.process.poll() is not None:
-            self.problems.append(f"the server has exited:\n{self.server.log.read_text()}")
+        if not self.server.child.is_running():
+            self.problems.append(f"the server has exited:\n{self.server.child.output()}")
 
         if self.options.full_run:
             if self.passed < self.options.min_passed:

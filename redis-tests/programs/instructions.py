@@ -9,12 +9,15 @@ run, so use an idle machine. Each SERVER is the path of a release binary. Needs 
 """
 
 import re
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[1] / "lib"))
+
+from servers import ChildProcess, free_port, server_options, wait_until
 
 VALUE = b"x" * 64
 START_SECONDS = 120
@@ -27,47 +30,21 @@ CASES = [
 ]
 
 
-def encode(*arguments):
-    parts = (b"$%d\r\n%s\r\n" % (len(argument), argument) for argument in arguments)
-    return b"*%d\r\n" % len(arguments) + b"".join(parts)
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
-def connect(port, is_cluster):
-    """Returns a connection, as a file, as soon as the server accepts writes."""
-    deadline = time.monotonic() + START_SECONDS
-    while time.monotonic() < deadline:
-        try:
-            client = socket.create_connection(("127.0.0.1", port)).makefile("rwb")
-        except ConnectionRefusedError:
-            time.sleep(0.2)
-            continue
-
-        if is_cluster:
-            client.write(encode(b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"16383"))
-            client.flush()
-            client.readline()
-        client.write(encode(b"SET", b"ready", b"1"))
-        client.flush()
-        if client.readline() == b"+OK\r\n":
-            return client
-        client.close()
-        time.sleep(0.2)
-    sys.exit("the server does not accept writes")
+def connect(server, port, is_cluster):
+    """Returns a connection as soon as the server accepts writes."""
+    client = server.connect_when_ready(port, ["PING"], START_SECONDS)
+    if is_cluster:
+        client.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_until(lambda: client.call("SET", "ready", 1), "the first write", START_SECONDS)
+    return client
 
 
 def send_load(client, command, pipeline, requests):
-    expected = b"+OK\r\n" if command == b"SET" else b"$%d\r\n%s\r\n" % (len(VALUE), VALUE)
+    expected = b"OK" if command == b"SET" else VALUE
     values = [VALUE] if command == b"SET" else []
     for first in range(0, requests, pipeline):
-        for key in range(first, first + pipeline):
-            client.write(encode(command, b"key:%08d" % key, *values))
-        client.flush()
-        if client.read(len(expected) * pipeline) != expected * pipeline:
+        batch = [(command, b"key:%08d" % key, *values) for key in range(first, first + pipeline)]
+        if client.pipeline(batch) != [expected] * pipeline:
             sys.exit(f"a wrong reply to {command.decode()}")
 
 
@@ -76,17 +53,17 @@ def measure(binary, pipeline, requests, is_cluster):
     with tempfile.TemporaryDirectory() as directory:
         port = free_port()
         command = ["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=counts"]
-        command += [Path(binary).resolve(), "--port", str(port), "--save", "", "--hz", "1"]
+        command += [Path(binary).resolve(), *server_options(port), "--hz", "1"]
         if is_cluster:
-            command += ["--cluster-enabled", "yes", "--cluster-port", str(free_port())]
-        server = subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL)
+            command += ["--cluster-enabled", "yes", "--cluster-port", free_port()]
+        server = ChildProcess(command, directory, Path(directory, "log"))
 
         def control(option):
-            subprocess.run(["callgrind_control", option, str(server.pid)],
+            subprocess.run(["callgrind_control", option, str(server.process.pid)],
                            check=True, capture_output=True)
 
         try:
-            client = connect(port, is_cluster)
+            client = connect(server, port, is_cluster)
             # The first pass creates the keys, so that the growth of the table is not counted.
             send_load(client, b"SET", pipeline, requests)
 
@@ -100,7 +77,6 @@ def measure(binary, pipeline, requests, is_cluster):
             return [count // requests for count in counts]
         finally:
             server.kill()
-            server.wait()
 
 
 def main():

@@ -10,44 +10,26 @@ import http.server
 import json
 import os
 import pathlib
-import random
 import re
 import signal
-import socket
 import ssl
 import subprocess
 import sys
 import threading
-import time
 from urllib.parse import parse_qs, urlsplit
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "lib"))
+
+from servers import HOST, ChildProcess, free_port, server_options, wait_until
+
 SERVER, WEED = map(os.path.abspath, sys.argv[1:3])
-HOST = "127.0.0.1"
 KEY, SECRET, TOKEN = "the-key-id", "the-secret-key", "the-session-token"
 processes = []
-unused_ports = random.sample(range(10000, 32000), 1000)
-
-
-def free_port():
-    while True:
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind((HOST, unused_ports.pop()))
-            return probe.getsockname()[1]
-
-
-def wait_until(condition, what):
-    deadline = time.monotonic() + 90
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise AssertionError(f"Timed out waiting for {what}")
 
 
 def start(*command):
-    with open(f"{len(processes)}.log", "wb") as log:
-        processes.append(subprocess.Popen(list(map(str, command)), stdout=log, stderr=log))
+    processes.append(ChildProcess(command, ".", f"{len(processes)}.log"))
     return processes[-1]
 
 
@@ -63,7 +45,7 @@ class Node:
     def __init__(self):
         self.port = str(free_port())
         self.address = f"{HOST}:{self.port}"
-        start(SERVER, "--port", self.port, "--bind", HOST, "--save", "", "--rdbcompression", "no",
+        start(SERVER, *server_options(self.port), "--rdbcompression", "no",
               "--repl-diskless-sync-delay", 0, "--change-feed-size", "16mb")
         wait_until(lambda: self.call("PING") == "PONG", "a node")
 
@@ -215,9 +197,9 @@ def test_archive(source, target):
     second = start(*command)
     def one_is_fenced():
         source.call("INCR counter")
-        return 1 in (first.poll(), second.poll())
+        return 1 in (first.process.poll(), second.process.poll())
     wait_until(one_is_fenced, "the fence")
-    (survivor,) = [archiver for archiver in (first, second) if archiver.poll() is None]
+    (survivor,) = [archiver for archiver in (first, second) if archiver.is_running()]
 
     Proxy.is_down = True
     Proxy.requests.clear()
@@ -227,9 +209,8 @@ def test_archive(source, target):
     Proxy.is_down = False
 
     last = start(*command, "--cluster-generation", 1, "--cluster-keep", 1)
-    wait_until(lambda: "Deleted" in open(f"{len(processes) - 1}.log").read(), "a deletion")
-    last.terminate()
-    assert last.wait() == 0
+    wait_until(lambda: "Deleted" in last.output(), "a deletion")
+    assert last.stop() == 0
     assert "Generation 1\n" not in tool("list", url)
     tool("restore", target.address, url)
     assert target.call("GET counter") == count
@@ -260,4 +241,3 @@ try:
 finally:
     for process in processes:
         process.kill()
-        process.wait()

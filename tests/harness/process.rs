@@ -2,12 +2,14 @@
 
 use std::io::{self, Seek};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::Range;
+use std::ops::{Deref, DerefMut, Range};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use socket2::{Domain, Socket, Type};
 
 use super::client::{Client, unless_reset};
@@ -25,7 +27,7 @@ const BUS_OFFSET: u16 = 10_000;
 /// Returns a free port whose bus port is free, too. Each call returns another port.
 pub fn free_port() -> u16 {
     static CALLS: AtomicUsize = AtomicUsize::new(0);
-    // Processs that run at the same time begin at different ports.
+    // Processes that run at the same time begin at different ports.
     let first = std::process::id() as usize * 101;
     let next = |_| (first + CALLS.fetch_add(1, Ordering::Relaxed)) % PORTS.len();
     let mut ports = PORTS.map(next).map(|index| PORTS.start + index as u16);
@@ -46,9 +48,72 @@ pub fn loopback(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// A running process. Dropping this value kills the process.
+/// Any child process. Dropping this value kills the process, and its group if it has its own.
+pub struct ChildProcess {
+    child: Child,
+    has_own_group: bool,
+}
+
+impl ChildProcess {
+    /// Starts a command in our process group, so that Ctrl-C ends it too.
+    pub fn spawn(command: &mut Command) -> io::Result<ChildProcess> {
+        match command.spawn() {
+            Ok(child) => Ok(ChildProcess { child, has_own_group: false }),
+            Err(error) => Err(io::Error::new(error.kind(), format!("{command:?}: {error}"))),
+        }
+    }
+
+    /// Starts a command in its own process group, so that its children end with it.
+    pub fn spawn_group(command: &mut Command) -> io::Result<ChildProcess> {
+        let mut process = ChildProcess::spawn(command.process_group(0))?;
+        process.has_own_group = true;
+        Ok(process)
+    }
+
+    /// Returns the process ID.
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    /// Sends a signal, and does not wait for its effect.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(self.pid(), signal)?)
+    }
+
+    /// Returns the exit status, or `None` if the process still runs.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("the process is our child")
+    }
+}
+
+impl Deref for ChildProcess {
+    type Target = Child;
+
+    fn deref(&self) -> &Child {
+        &self.child
+    }
+}
+
+impl DerefMut for ChildProcess {
+    fn deref_mut(&mut self) -> &mut Child {
+        &mut self.child
+    }
+}
+
+impl Drop for ChildProcess {
+    fn drop(&mut self) {
+        // Once the child has been reaped, its ID may belong to an unrelated process.
+        if self.has_own_group && self.exit_status().is_none() {
+            let _ = kill_process_group(self.pid(), Signal::KILL);
+        }
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// A running server. Dropping this value kills the process.
 pub struct Process {
-    pub child: Child,
+    pub child: ChildProcess,
     /// The port for clients.
     pub port: u16,
 }
@@ -56,7 +121,7 @@ pub struct Process {
 impl Process {
     /// Starts a command as it is, and does not wait for it.
     pub fn spawn(command: &mut Command, port: u16) -> io::Result<Process> {
-        Ok(Process { child: command.spawn()?, port })
+        Ok(Process { child: ChildProcess::spawn(command)?, port })
     }
 
     /// Starts any server on a free port with its files in `dir`, and waits until it `is_ready`. If
@@ -116,20 +181,13 @@ impl Process {
 
     /// Whether the process still runs.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("a state").is_none()
+        self.child.exit_status().is_none()
     }
 
     /// Waits until the process ends.
     #[track_caller]
     pub fn end(&mut self) -> ExitStatus {
-        poll(PATIENCE, || self.child.try_wait().expect("a state")).expect("the program ends")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        poll(PATIENCE, || self.child.exit_status()).expect("the program ends")
     }
 }
 

@@ -26,7 +26,9 @@ use anyhow::{Context, Result, bail, ensure};
 use harness::process::free_port;
 
 use crate::support::arguments::Arguments;
-use crate::support::process::{ChildProcess, child_command, log_to, with_scratch_dir};
+use crate::support::process::{
+    ChildProcess, child_command, log_to, wait_for_exit, with_scratch_dir,
+};
 use crate::support::sequence_writer::{count_duplicates, lost_numbers};
 use crate::support::server::{Server, address_list};
 use crate::support::wait::retry;
@@ -244,7 +246,7 @@ impl<'a> Deployment<'a> {
         command.env("REDIS_URL", &url).env("RQ_REDIS_URL", &url).env("OTHER_REDIS_URL", other_url);
         command.env("PYTHONPATH", python_path).env("PYTHONDONTWRITEBYTECODE", "1");
         log_to(&mut command, &self.dir.join(format!("{name}.log")))?;
-        ChildProcess::spawn(&mut command)
+        Ok(ChildProcess::spawn_group(&mut command)?)
     }
 
     /// Starts each worker that is not running, as systemd or Kubernetes would.
@@ -362,7 +364,7 @@ impl<'a> Deployment<'a> {
 
     fn test_caches(&self) -> Result<()> {
         for &(name, command) in self.suite.caches {
-            let status = self.spawn(name, command, "/0")?.wait(CACHE_TIMEOUT);
+            let status = wait_for_exit(&mut self.spawn(name, command, "/0")?, CACHE_TIMEOUT);
             ensure!(status.context(name)?.success(), "the cache of {name} fails");
             println!("the cache of {name} works");
         }

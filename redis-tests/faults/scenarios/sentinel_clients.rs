@@ -55,7 +55,7 @@ impl LibraryWriter {
         command.stdout(File::create(&output)?);
         command.stderr(File::create(dir.join(format!("{name}.log")))?);
 
-        let process = Some(ChildProcess::spawn(&mut command)?);
+        let process = Some(ChildProcess::spawn_group(&mut command)?);
         Ok(LibraryWriter { name: name.into(), output, process })
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::process::{ChildProcess, child_command, log_to};
+use super::process::{ChildProcess, child_command, log_to, wait_for_exit};
 use super::server::{Server, address_list};
 use super::wait::{DEFAULT_TIMEOUT, eventually, sleep};
 
@@ -72,12 +72,12 @@ impl CliCluster {
         let mut command = child_command("redis-cli");
         command.arg("--cluster").args(arguments.split_whitespace()).arg("--cluster-yes");
         log_to(&mut command, &self.cli_log)?;
-        ChildProcess::spawn(&mut command)
+        Ok(ChildProcess::spawn_group(&mut command)?)
     }
 
     /// Runs `redis-cli --cluster` with these arguments, and checks that it succeeds in time.
     pub fn run_cli(&self, arguments: &str, timeout: Duration) -> Result<()> {
-        let status = self.spawn_cli(arguments)?.wait(timeout);
+        let status = wait_for_exit(&mut self.spawn_cli(arguments)?, timeout);
         let status = status.with_context(|| format!("redis-cli --cluster {arguments}"))?;
         ensure!(status.success(), "redis-cli --cluster {arguments} failed");
         Ok(())

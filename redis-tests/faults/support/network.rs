@@ -125,8 +125,9 @@ impl Host {
         let router_ip = Ipv4Addr::new(10, high, low, 1);
         let ip = Ipv4Addr::new(10, high, low, 2);
 
-        let holder =
-            ChildProcess::spawn(child_command("unshare").args(["--net", "sleep", "infinity"]))?;
+        let holder = ChildProcess::spawn_group(
+            child_command("unshare").args(["--net", "sleep", "infinity"]),
+        )?;
         let pid = holder.pid();
         let our_namespace = fs::read_link("/proc/self/ns/net")?;
         let new_namespace = poll(PATIENCE, || {

@@ -15,7 +15,7 @@ use harness::{Client, router};
 use rustix::process::{Pid, Signal};
 
 use super::network::Host;
-use super::process::{ChildProcess, child_command, log_to};
+use super::process::{ChildProcess, child_command, log_to, wait_for_exit};
 use super::wait::eventually;
 
 /// The client port of a server that has a network namespace to itself.
@@ -120,7 +120,7 @@ impl Server {
         command.args(&words[1..]).args(&self.args).current_dir(&self.dir);
         log_to(&mut command, &self.log)?;
 
-        self.process = Some(ChildProcess::spawn(&mut command)?);
+        self.process = Some(ChildProcess::spawn_group(&mut command)?);
         Ok(())
     }
 
@@ -145,7 +145,7 @@ impl Server {
 
     /// Sends a signal, and does not wait for its effect.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.process()?.signal(signal)
+        Ok(self.process()?.signal(signal)?)
     }
 
     /// Kills the process with SIGKILL, if it runs, and waits for its end.
@@ -162,7 +162,7 @@ impl Server {
     /// Waits for the end of a process that has been told to shut down.
     pub fn wait_for_exit(&mut self, timeout: Duration) -> Result<ExitStatus> {
         let mut process = self.process.take().with_context(|| format!("{self} is not running"))?;
-        process.wait(timeout).with_context(|| format!("{self} does not shut down"))
+        wait_for_exit(&mut process, timeout).with_context(|| format!("{self} does not shut down"))
     }
 
     /// Returns the exit status if the process has ended without [`Server::kill`] or a wait.

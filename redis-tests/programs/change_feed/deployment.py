@@ -11,11 +11,12 @@ Needs redis-py. A lab stops its processes at the end, and keeps its directory on
 """
 
 import argparse
+import functools
 import os
+import pathlib
 import random
 import shutil
-import socket
-import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -24,7 +25,11 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-HOST = "127.0.0.1"
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "lib"))
+
+import servers
+from servers import HOST, ChildProcess, free_port, server_options
+
 SLOTS = 16384
 # For shards with two replicas, whose failovers must lose nothing.
 QUORUM = ["--min-replicas-to-ack", "1", "--appendonly", "yes"]
@@ -37,36 +42,7 @@ def arguments(description):
     return parser
 
 
-def wait_until(condition, what, timeout=90):
-    """Returns the first true result of `condition`. Errors from a server count as false."""
-    deadline = time.monotonic() + timeout
-    last = None
-    while time.monotonic() < deadline:
-        try:
-            if last := condition():
-                return last
-        except (redis.RedisError, OSError) as error:
-            last = error
-        time.sleep(0.05)
-    raise AssertionError(f"Timed out waiting for {what}: {last!r}")
-
-
-_used_ports = set()
-
-
-def free_port():
-    """A port below the ephemeral range, so that no connection takes it during a restart."""
-    while True:
-        port = random.SystemRandom().randrange(10000, 32000)
-        if port in _used_ports:
-            continue
-        _used_ports.add(port)
-        with socket.socket() as probe:
-            try:
-                probe.bind((HOST, port))
-                return port
-            except OSError:
-                pass
+wait_until = functools.partial(servers.wait_until, errors=[redis.RedisError])
 
 
 def connect(port, db=0):
@@ -76,31 +52,14 @@ def connect(port, db=0):
     return client
 
 
-class Process:
-    """A child process whose output goes to a file."""
+class Process(ChildProcess):
+    """A process of a lab, in a directory of its own."""
 
     def __init__(self, lab, command):
-        self.command = [str(word) for word in command]
-        self.directory = os.path.join(lab.directory, str(len(lab.processes)))
-        os.mkdir(self.directory)
-        self.start()
+        directory = os.path.join(lab.directory, str(len(lab.processes)))
+        os.mkdir(directory)
+        super().__init__(command, directory, directory + ".log")
         lab.processes.append(self)
-
-    def start(self):
-        with open(self.directory + ".log", "ab") as log:
-            self.process = subprocess.Popen(self.command, cwd=self.directory, stdout=log, stderr=log)
-
-    def is_running(self):
-        return self.process.poll() is None
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
-    def stop(self):
-        """Sends SIGTERM, and returns the exit code."""
-        self.process.terminate()
-        return self.process.wait(90)
 
     def restart(self, empty=False):
         self.kill()
@@ -108,10 +67,6 @@ class Process:
             shutil.rmtree(self.directory)
             os.mkdir(self.directory)
         self.start()
-
-    def output(self):
-        with open(self.directory + ".log", errors="replace") as log:
-            return log.read()
 
 
 class Node(Process):
@@ -126,7 +81,7 @@ class Node(Process):
         for path in config_file:
             open(path, "w").close()
 
-        command = [lab.server, *config_file, "--port", self.port, "--bind", HOST, "--save", "", *lab.node_options()]
+        command = [lab.server, *config_file, *server_options(self.port), *lab.node_options()]
         if clustered:
             self.proxy_port = free_port()
             command += ["--standalone-port", self.proxy_port, "--cluster-port", self.bus_port]

@@ -19,7 +19,7 @@ use crate::support::arguments::{Arguments, OptionSpec};
 use crate::support::cli_cluster::CliCluster;
 use crate::support::list_workload::ListWorkload;
 use crate::support::network::{Host, Partitions, Requirement, enter_namespace};
-use crate::support::process::{ChildProcess, with_scratch_dir};
+use crate::support::process::{ChildProcess, wait_for_exit, with_scratch_dir};
 use crate::support::server::Server;
 use crate::support::wait::{log_event, now, retry};
 
@@ -135,7 +135,8 @@ impl FaultyCluster {
         let mut reshard_succeeded = false;
         let mut reshard_ends = None;
         if let Some(RunningReshard { mut cli, source, target }) = self.reshard.take() {
-            reshard_succeeded = cli.wait(CLI_TIMEOUT).is_ok_and(|status| status.success());
+            reshard_succeeded =
+                wait_for_exit(&mut cli, CLI_TIMEOUT).is_ok_and(|status| status.success());
             reshard_ends = Some((source, target));
         }
 
