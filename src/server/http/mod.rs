@@ -8,7 +8,6 @@
 
 mod access;
 pub mod health;
-mod json;
 pub mod metrics;
 mod request;
 mod response;

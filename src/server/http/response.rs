@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::time::{Duration, UNIX_EPOCH};
 
 use engine::core::Now;
-use httpdate::HttpDate;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
+use serde::Serialize;
 
 /// The Content Security Policy of the dashboard: it allows only inline scripts and styles, and
 /// loads nothing from other origins.
@@ -38,7 +39,8 @@ impl HttpResponse {
         HttpResponse::new(status, "text/plain; charset=utf-8", text.as_bytes().to_vec())
     }
 
-    pub fn json(body: Vec<u8>) -> Self {
+    pub fn json(data: &impl Serialize) -> Self {
+        let body = serde_json::to_vec(data).expect("all maps have text keys");
         HttpResponse::new(200, "application/json", body)
     }
 
@@ -65,16 +67,13 @@ impl HttpResponse {
     /// Finalizes the response by generating its head. For a HEAD request (`is_head`), the body is
     /// dropped but its length is still reported.
     pub fn sealed(mut self, now: Now, is_head: bool) -> Self {
-        /// The last second of the year 9999. HTTP has no later date.
-        const SECONDS_MAX: u64 = 253_402_300_799;
-        let date = UNIX_EPOCH + Duration::from_secs(now.unix_s().min(SECONDS_MAX));
         let text = format!(
             "HTTP/1.1 {} {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
              Referrer-Policy: no-referrer\r\n{}Connection: {}\r\n\r\n",
             self.status,
             reason(self.status),
-            HttpDate::from(date),
+            http_date(now),
             self.kind,
             self.body.len(),
             self.headers,
@@ -103,6 +102,12 @@ impl HttpResponse {
         let in_body = sent.saturating_sub(self.head.len()).min(self.body.len());
         [&self.head[sent.min(self.head.len())..], &self.body[in_body..]]
     }
+}
+
+/// Formats the time for the Date header. HTTP has no dates after the year 9999.
+fn http_date(now: Now) -> String {
+    let time = Timestamp::from_second(now.unix_s() as i64).unwrap_or(Timestamp::MAX);
+    DateTimePrinter::new().timestamp_to_rfc9110_string(&time).expect("the year is not negative")
 }
 
 fn reason(status: u16) -> &'static str {

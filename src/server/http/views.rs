@@ -8,15 +8,17 @@
 use std::cmp::Reverse;
 
 use base::slots::SlotSet;
+use base::sort::CompactSort;
 use clients::observe::command_log::LogKind;
 use clients::observe::top_keys::BigKeySearch;
 use cluster::autopilot::{HealthIssue, HealthIssueKind, Overview, TOP_KEYS, TopKey, TopKeys};
 use cluster::{ClientTransport, Cluster, ClusterNode, ClusterState, NodeFlags, NodeIndex};
 use engine::core::{Core, health};
 use persistence::migration::slots::MigrationJob;
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 
 use super::access::Visitor;
-use super::json::JsonWriter;
 use super::request::HttpRequest;
 use super::response::HttpResponse;
 
@@ -34,242 +36,245 @@ pub const AUTOPILOT: &str = "cluster autopilot";
 /// Key names are shown only to a visitor who may read all keys.
 const ANY_KEY: &str = "memory usage *";
 
-/// `/nodes?from=N`: the nodes of the cluster, starting at index `N`. The first page also carries
-/// all other cluster data.
-pub fn nodes(visitor: &Visitor<'_>, request: &HttpRequest<'_>) -> HttpResponse {
-    let core = visitor.core;
-    let mut json = JsonWriter::default();
-    json.object(|json| {
-        let Some(cluster) = core.cluster.as_deref() else {
-            json.name("nodes").list(|_| {});
-            return;
-        };
+/// A JSON object that keeps its fields in order, which `serde_json::Value` does not. The dashboard
+/// lists health issues in the order of their kinds.
+struct OrderedObject<T>(Vec<(&'static str, T)>);
 
-        let from = request.number("from").unwrap_or(0);
-        let may_see_all = visitor.may_run(AUTOPILOT);
-        let overview = match &core.autopilot {
-            Some(autopilot) if may_see_all => Some(autopilot.overview()),
-            _ => None,
-        };
-        cluster_fields(cluster, from, overview, json);
-        if from > 0 {
-            return;
-        }
-
-        if let Some(overview) = overview
-            && visitor.may_run(ANY_KEY)
-        {
-            top_keys(overview, |keys| &keys.hottest, json.name("hottest"));
-            top_keys(overview, |keys| &keys.biggest, json.name("biggest"));
-        }
-        if let Some(name) = &cluster.settings().group {
-            let state = core.group_view().map_or("forming", |view| view.standing.word());
-            json.name("group").text(name.as_bytes());
-            json.name("group_state").text(state.as_bytes());
-        }
-        autopilot(core, may_see_all, json);
-
-        let may_see = visitor.may_run("cluster getslotmigrations");
-        json.name("migrations").list(|json| {
-            if may_see {
-                for job in core.migration.slots.running() {
-                    migration(job, core.now.ms(), json);
-                }
-            }
-        });
-    });
-    HttpResponse::json(json.into_bytes())
+impl<T: Serialize> Serialize for OrderedObject<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
+    }
 }
 
-/// Writes the autopilot's state. Health issues and events may contain key names, so they require
+/// One page of `/nodes`.
+#[derive(Serialize)]
+struct NodesPage<'a> {
+    #[serde(flatten)]
+    fields: Value,
+    nodes: Vec<NodeView<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    autopilot: Option<AutopilotView>,
+}
+
+/// A page has many of these, so they borrow their texts instead of building a `Value`.
+#[derive(Serialize)]
+struct NodeView<'a> {
+    id: &'a str,
+    leader: &'a str,
+    name: &'a str,
+    host: &'a str,
+    port: u16,
+    health: &'static str,
+    offset: u64,
+    offset_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    primary: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    figures: Option<OrderedObject<u64>>,
+    slots: Vec<[u16; 2]>,
+}
+
+#[derive(Serialize)]
+struct AutopilotView {
+    state: String,
+    reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    health_issues: Option<OrderedObject<Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    events: Option<Value>,
+}
+
+/// `/nodes?from=N`: the nodes of the cluster, starting at index `N`. The first page also carries
+/// all other cluster data. If more nodes follow, `next` is the index at which the next page starts.
+pub fn nodes(visitor: &Visitor<'_>, request: &HttpRequest<'_>) -> HttpResponse {
+    let core = visitor.core;
+    let Some(cluster) = core.cluster.as_deref() else {
+        return HttpResponse::json(&json!({ "nodes": [] }));
+    };
+
+    let from = request.number("from").unwrap_or(0);
+    let may_see_all = visitor.may_run(AUTOPILOT);
+    let overview = match &core.autopilot {
+        Some(autopilot) if may_see_all => Some(autopilot.overview()),
+        _ => None,
+    };
+
+    let is_ok = cluster.routing().state() == ClusterState::Ok;
+    let mut fields = json!({
+        "state": if is_ok { "ok" } else { "fail" },
+        "me": cluster.me().id.as_str(),
+        "moving": moving(cluster),
+    });
+
+    let mut rest = cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
+    let page = rest.by_ref().take(NODES_PER_PAGE);
+    let nodes = page.map(|(index, node)| describe(cluster, index, node, overview)).collect();
+    if let Some((next, _)) = rest.next() {
+        fields["next"] = next.get().into();
+    }
+    if from > 0 {
+        return HttpResponse::json(&NodesPage { fields, nodes, autopilot: None });
+    }
+
+    if let Some(overview) = overview
+        && visitor.may_run(ANY_KEY)
+    {
+        fields["hottest"] = top_keys(overview, |keys| &keys.hottest);
+        fields["biggest"] = top_keys(overview, |keys| &keys.biggest);
+    }
+    if let Some(name) = &cluster.settings().group {
+        let state = core.group_view().map_or("forming", |view| view.standing.word());
+        fields["group"] = json!(name);
+        fields["group_state"] = json!(state);
+    }
+
+    let mut migrations = Vec::new();
+    if visitor.may_run("cluster getslotmigrations") {
+        migrations.extend(core.migration.slots.running().map(|job| migration(job, core.now.ms())));
+    }
+    fields["migrations"] = migrations.into();
+
+    HttpResponse::json(&NodesPage { fields, nodes, autopilot: Some(autopilot(core, may_see_all)) })
+}
+
+/// Returns the autopilot's state. Health issues and events may contain key names, so they require
 /// permission to run CLUSTER AUTOPILOT.
-fn autopilot(core: &Core, may_see_all: bool, json: &mut JsonWriter) {
+fn autopilot(core: &Core, may_see_all: bool) -> AutopilotView {
     /// The dashboard shows this many of the most recent events.
     const EVENTS_MAX: usize = 30;
+
     let status = core.autopilot_status();
-    json.name("autopilot").object(|json| {
-        json.name("state").text(status.activity.to_string().as_bytes());
-        json.name("reason").text(status.reason.as_bytes());
-        let (Some(autopilot), true) = (&core.autopilot, may_see_all) else { return };
-        let issues: Vec<&HealthIssue> = autopilot.health_issues().iter().collect();
-        json.name("health_issues").object(|json| health_issues(&issues, json));
-        json.name("events").list(|json| {
-            for event in autopilot.events().rev().take(EVENTS_MAX) {
-                let at_ms = core.now.skew().to_unix_ms(event.at_ms);
-                json.list(|json| _ = json.number(at_ms).text(event.text.as_bytes()));
-            }
-        });
-    });
+    let mut view = AutopilotView {
+        state: status.activity.to_string(),
+        reason: status.reason.clone(),
+        health_issues: None,
+        events: None,
+    };
+    let (Some(autopilot), true) = (&core.autopilot, may_see_all) else { return view };
+
+    let issues: Vec<&HealthIssue> = autopilot.health_issues().iter().collect();
+    view.health_issues = Some(health_issues(&issues));
+
+    let skew = core.now.skew();
+    let events = autopilot.events().rev().take(EVENTS_MAX);
+    view.events =
+        Some(events.map(|event| json!([skew.to_unix_ms(event.at_ms), event.text])).collect());
+    view
 }
 
 /// `/issues`: the health issues of this node itself, by kind.
 pub fn own_issues(core: &Core) -> HttpResponse {
-    let mut json = JsonWriter::default();
-    json.object(|json| health_issues(&health::own_issues(core), json));
-    HttpResponse::json(json.into_bytes())
+    HttpResponse::json(&health_issues(&health::own_issues(core)))
 }
 
-fn health_issues(issues: &[&HealthIssue], json: &mut JsonWriter) {
+fn health_issues(issues: &[&HealthIssue]) -> OrderedObject<Value> {
+    let mut by_kind = Vec::new();
     for &(kind, word) in HealthIssueKind::WORDS {
-        json.name(word).list(|json| {
-            for issue in issues.iter().filter(|issue| issue.kind == kind).take(ISSUES_PER_KIND) {
-                json.object(|json| {
-                    json.name("text").text(issue.to_string().as_bytes());
-                    if let Some(node) = issue.node {
-                        json.name("node").text(node.as_bytes());
-                    }
-                });
+        let mut list = Vec::new();
+        for issue in issues.iter().filter(|issue| issue.kind == kind).take(ISSUES_PER_KIND) {
+            let mut object = json!({ "text": issue.to_string() });
+            if let Some(node) = issue.node {
+                object["node"] = node.as_str().into();
             }
-        });
+            list.push(object);
+        }
+        by_kind.push((word, list.into()));
     }
+    OrderedObject(by_kind)
 }
 
-/// Writes the top keys of the whole cluster, merged from one list per primary.
-fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey], json: &mut JsonWriter) {
+/// Returns the top keys of the whole cluster, merged from one list per primary.
+fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey]) -> Value {
     let mut keys = Vec::new();
     for (id, metrics) in overview.nodes() {
         keys.extend(list(&metrics.top_keys).iter().map(|key| (id, key)));
     }
-    keys.sort_by_key(|(_, key)| Reverse(key.amount));
-    json.list(|json| {
-        for (id, key) in keys.into_iter().take(TOP_KEYS) {
-            json.object(|json| {
-                json.name("name").text(key.name.as_bytes());
-                json.name("node").text(id.as_bytes());
-                json.name("figure").number(key.amount);
-            });
-        }
-    });
-}
+    keys.compact_sort_by_key(|(_, key)| Reverse(key.amount));
 
-/// Writes the cluster state and one page of nodes, starting at the node index `from`. If more nodes
-/// follow, `next` is the index at which the next page starts.
-fn cluster_fields(
-    cluster: &Cluster,
-    from: u64,
-    overview: Option<&Overview>,
-    json: &mut JsonWriter,
-) {
-    let rest = || cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
-    json.name("state").text(if cluster.routing().state() == ClusterState::Ok {
-        b"ok"
-    } else {
-        b"fail"
-    });
-    json.name("me").text(cluster.me().id.as_bytes());
-    json.name("moving").list(|json| moving(cluster, json));
-    json.name("nodes").list(|json| {
-        for (index, node) in rest().take(NODES_PER_PAGE) {
-            describe(cluster, index, node, overview, json);
-        }
-    });
-    if let Some((next, _)) = rest().nth(NODES_PER_PAGE) {
-        json.name("next").number(next.get());
-    }
+    let top = keys.into_iter().take(TOP_KEYS);
+    top.map(|(id, key)| json!({ "name": key.name, "node": id.as_str(), "figure": key.amount }))
+        .collect()
 }
 
 /// The slots that are migrating from this node or from its primary, and the slots that this node is
 /// importing.
-fn moving(cluster: &Cluster, json: &mut JsonWriter) {
+fn moving(cluster: &Cluster) -> Value {
     let migrating = cluster.slots().migrating().map(|(slot, node)| (slot, "to", node));
     let importing = cluster.slots().importing().map(|(slot, node)| (slot, "from", node));
+
+    let mut list = Vec::new();
     for (slot, direction, node) in migrating.chain(importing) {
-        json.object(|json| {
-            json.name("slot").number(slot.0);
-            json.name(direction).text(cluster.nodes()[node].id.as_bytes());
-        });
+        list.push(json!({ "slot": slot.0, direction: cluster.nodes()[node].id.as_str() }));
     }
+    list.into()
 }
 
-fn migration(
-    job @ MigrationJob { summary, .. }: &MigrationJob,
-    now_ms: u64,
-    json: &mut JsonWriter,
-) {
-    json.object(|json| {
-        json.name("from").text(summary.source.as_bytes());
-        json.name("to").text(summary.target.as_bytes());
-        json.name("slots").list(|json| ranges(&summary.slots, json));
-        json.name("state").text(job.state_name().as_bytes());
-        json.name("bytes").number(summary.bytes);
-        json.name("keys").number(summary.keys);
-        json.name("keys_total").number(summary.keys_total);
-        if let Some(ms) = job.remaining_ms(now_ms) {
-            json.name("remaining_ms").number(ms);
-        }
+fn migration(job @ MigrationJob { summary, .. }: &MigrationJob, now_ms: u64) -> Value {
+    let mut object = json!({
+        "from": summary.source.as_str(),
+        "to": summary.target.as_str(),
+        "slots": ranges(&summary.slots),
+        "state": job.state_name(),
+        "bytes": summary.bytes,
+        "keys": summary.keys,
+        "keys_total": summary.keys_total,
     });
-}
-
-/// Writes each range of slots as `[first, last]`.
-fn ranges(slots: &SlotSet, json: &mut JsonWriter) {
-    for (first, last) in slots.ranges() {
-        json.list(|json| _ = json.number(first.0).number(last.0));
+    if let Some(ms) = job.remaining_ms(now_ms) {
+        object["remaining_ms"] = ms.into();
     }
+    object
 }
 
-/// Writes the JSON object for one node.
-fn describe(
-    cluster: &Cluster,
+/// Returns each range of slots as `[first, last]`.
+fn ranges(slots: &SlotSet) -> Vec<[u16; 2]> {
+    slots.ranges().into_iter().map(|(first, last)| [first.0, last.0]).collect()
+}
+
+fn describe<'a>(
+    cluster: &'a Cluster,
     index: NodeIndex,
-    node: &ClusterNode,
+    node: &'a ClusterNode,
     overview: Option<&Overview>,
-    json: &mut JsonWriter,
-) {
-    let health: &[u8] = match node {
-        node if node.has_failed() => b"failed",
-        node if node.is(NodeFlags::PFAIL) => b"silent",
-        node if node.in_handshake() => b"joining",
-        _ => b"ok",
+) -> NodeView<'a> {
+    let health = match node {
+        node if node.has_failed() => "failed",
+        node if node.is(NodeFlags::PFAIL) => "silent",
+        node if node.in_handshake() => "joining",
+        _ => "ok",
     };
-    json.object(|json| {
-        json.name("id").text(node.id.as_bytes());
-        let leader = cluster.leaders().leader_of(index, cluster.nodes());
-        json.name("leader").text(cluster.nodes()[leader].id.as_bytes());
-        json.name("name").text(node.human_name.as_bytes());
-        json.name("host")
-            .text(cluster.router().endpoint(index, ClientTransport::default()).as_bytes());
-        json.name("port").number(node.client_port(false));
-        json.name("health").text(health);
-        json.name("offset").number(node.replication_offset);
-        json.name("offset_ms").number(node.replication_offset_ms);
-        if node.is_replica()
-            && let Some(primary) = node.replica_of
-        {
-            json.name("primary").text(cluster.nodes()[primary].id.as_bytes());
-        }
-        if let Some(numbers) = overview.and_then(|overview| overview.numbers(node.id, cluster)) {
-            json.name("figures").object(|json| {
-                for (name, number) in numbers {
-                    json.name(name).number(number);
-                }
-            });
-        }
-        json.name("slots").list(|json| {
-            if let Some(slots) = cluster.slots().owned_by(index) {
-                ranges(slots, json);
-            }
-        });
-    });
+    let leader = cluster.leaders().leader_of(index, cluster.nodes());
+    let primary = if node.is_replica() { node.replica_of } else { None };
+    let figures = overview.and_then(|overview| overview.numbers(node.id, cluster));
+
+    NodeView {
+        id: node.id.as_str(),
+        leader: cluster.nodes()[leader].id.as_str(),
+        name: &node.human_name,
+        host: cluster.router().endpoint(index, ClientTransport::default()),
+        port: node.client_port(false),
+        health,
+        offset: node.replication_offset,
+        offset_ms: node.replication_offset_ms,
+        primary: primary.map(|primary| cluster.nodes()[primary].id.as_str()),
+        figures: figures.map(OrderedObject),
+        slots: cluster.slots().owned_by(index).map(ranges).unwrap_or_default(),
+    }
+}
+
+/// JSON is UTF-8, so other bytes become the replacement character.
+fn text(bytes: &[u8]) -> Value {
+    String::from_utf8_lossy(bytes).into()
 }
 
 /// `/slow`: the slow log.
 pub fn slow_commands(core: &Core) -> HttpResponse {
-    let mut json = JsonWriter::default();
-    json.list(|json| {
-        for entry in core.stats.command_log(LogKind::Slow).iter().take(SLOW_COMMANDS) {
-            json.object(|json| {
-                json.name("at").number(entry.unix_seconds);
-                json.name("us").number(entry.value);
-                json.name("peer").text(entry.peer.as_bytes());
-                json.name("args").list(|json| {
-                    for arg in &entry.args {
-                        json.text(arg);
-                    }
-                });
-            });
-        }
-    });
-    HttpResponse::json(json.into_bytes())
+    let mut entries = Vec::new();
+    for entry in core.stats.command_log(LogKind::Slow).iter().take(SLOW_COMMANDS) {
+        let mut object = json!({ "at": entry.unix_seconds, "us": entry.value, "peer": entry.peer });
+        object["args"] = entry.args.iter().map(|arg| text(arg)).collect();
+        entries.push(object);
+    }
+    HttpResponse::json(&Value::Array(entries))
 }
 
 /// `/keys?db=N&after=CURSOR`: the biggest keys found by scanning from a SCAN cursor for a limited
@@ -287,19 +292,10 @@ pub fn biggest_keys(
     let mut search = BigKeySearch { db, cursor, ..BigKeySearch::default() };
     search.step(&visitor.core.keyspace, SEARCH_US);
 
-    let mut json = JsonWriter::default();
-    json.object(|json| {
-        json.name("next").text(itoa::Buffer::new().format(search.cursor).as_bytes());
-        json.name("seen").number(search.seen);
-        json.name("keys").list(|json| {
-            for key in &search.found {
-                json.object(|json| {
-                    json.name("name").text(&key.name);
-                    json.name("type").text(key.kind.as_bytes());
-                    json.name("bytes").number(key.bytes);
-                });
-            }
-        });
-    });
-    Ok(HttpResponse::json(json.into_bytes()))
+    let mut keys = Vec::new();
+    for key in &search.found {
+        keys.push(json!({ "name": text(&key.name), "type": key.kind, "bytes": key.bytes }));
+    }
+    let next = search.cursor.to_string();
+    Ok(HttpResponse::json(&json!({ "next": next, "seen": search.seen, "keys": keys })))
 }

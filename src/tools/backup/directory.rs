@@ -15,7 +15,7 @@ use super::manifest::{Manifest, SharedItem};
 use super::snapshot::check_coverage;
 use crate::archive::is_archive;
 use crate::store::{Location, PARTIAL_PREFIX, PROBE_PREFIX};
-use crate::tool::time::{format_time, with_zeros};
+use crate::tool::time::format_time;
 
 const MANIFEST: &str = "manifest";
 /// Reserves the directory for one backup, in a store that has no locks.
@@ -173,7 +173,7 @@ fn name_at(unix_ms: u64) -> String {
 
 /// Whether `name` is a timestamp, and so the name of a backup in a series.
 fn is_time(name: &str) -> bool {
-    with_zeros(name) == TIME_PATTERN
+    name.replace(|letter: char| letter.is_ascii_digit(), "0") == TIME_PATTERN
 }
 
 fn is_snapshot(name: &str) -> bool {
