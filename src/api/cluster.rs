@@ -9,6 +9,7 @@ use base::io::net::{Connector, Destination};
 use base::limits::BOOTSTRAP_NODES_MAX;
 use base::resp::Outgoing;
 use base::rng;
+use base::sort::CompactSort;
 use config::{Config, LogLevel, Seed};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -99,7 +100,7 @@ impl Cluster {
             let cluster_nodes = cluster.connect(&node)?.query_text(&[b"CLUSTER", b"NODES"])?;
             keyed_nodes.push((role_and_first_slot(&cluster_nodes), node));
         }
-        keyed_nodes.sort_by_key(|&(key, _)| key);
+        keyed_nodes.compact_sort_by_key(|&(key, _)| key);
         cluster.nodes = keyed_nodes.into_iter().map(|(_, node)| node).collect();
 
         Ok(cluster)

@@ -56,6 +56,7 @@ use base::io::clock::Now;
 use base::limits::{REPLY_CHUNK_BYTES, WAITING_PUSHES_BYTES_MAX};
 use base::resp::ReplyLimits;
 use base::rng::Rng;
+use base::sort::CompactSort;
 use config::Config;
 use config::acl::Acl;
 use slab::Slab;
@@ -364,7 +365,7 @@ impl Clients {
     /// The number of [`Clients::topics`]. It takes constant time unless both ports have many.
     pub fn topic_count(&self, kind: SubscriptionKind) -> usize {
         let mut ports = [&self.pubsub, &self.standalone_pubsub];
-        ports.sort_by_key(|pubsub| pubsub.len(kind));
+        ports.compact_sort_by_key(|pubsub| pubsub.len(kind));
         let [fewer, more] = ports;
         more.len(kind)
             + fewer.names(kind, None).filter(|name| more.receivers(kind, name) == 0).count()

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use base::io::clock;
 use base::io::disk::{File, OpenMode, Replacement, disk, parent};
 use base::io::reclaimer::Reclaimer;
+use base::sort::CompactSort;
 use base::text::strerror;
 use cluster::{Cluster, PossibleLoss};
 use config::Config;
@@ -82,7 +83,9 @@ pub fn data_files(config: &Config) -> Vec<PathBuf> {
     }
 
     let mut aof = files_in(&config.path(&config.appenddirname));
-    aof.sort_by_key(|path| path.extension().is_some_and(|extension| extension == "manifest"));
+    aof.compact_sort_by_key(|path| {
+        path.extension().is_some_and(|extension| extension == "manifest")
+    });
 
     let single = [config.path(&config.dbfilename), config.path(&config.appendfilename)];
     single.into_iter().filter(|path| is_file(path)).chain(aof).collect()
@@ -342,7 +345,7 @@ fn occasions(root: &Path) -> Vec<Occasion> {
 
     let names = disk().list(root).unwrap_or_default();
     let mut found: Vec<Occasion> = names.iter().filter_map(|name| parse(name.to_str()?)).collect();
-    found.sort();
+    found.compact_sort();
     found
 }
 
@@ -352,7 +355,7 @@ fn is_file(path: &Path) -> bool {
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {
     let mut names = disk().list(directory).unwrap_or_default();
-    names.sort();
+    names.compact_sort();
     names.into_iter().map(|name| directory.join(name)).filter(|path| is_file(path)).collect()
 }
 

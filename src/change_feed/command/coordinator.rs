@@ -11,6 +11,7 @@ use base::io::clock;
 use base::limits::SLOTS;
 use base::resp::Error;
 use base::rng::Rng;
+use base::sort::CompactSort;
 use clients::client::Deadline;
 use cluster::NodeIndex;
 use consensus::slot_map::{RangeMap, SlotSpan, Slots};
@@ -378,7 +379,8 @@ impl PendingRead {
 
         // The answers that earlier replies had no room for come first, and chance orders the rest.
         shuffle(&mut self.held, rng);
-        self.held.sort_by_key(|fetch| if fetch.is_adopted { fetch.sent_ms } else { u64::MAX });
+        self.held
+            .compact_sort_by_key(|fetch| if fetch.is_adopted { fetch.sent_ms } else { u64::MAX });
 
         let count_max = self.request.count.unwrap_or(usize::MAX);
         let bytes_before = self.collected.record_bytes;

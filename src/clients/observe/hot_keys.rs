@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::rng::Rng;
 use base::slots::Slot;
+use base::sort::CompactSort;
 
 use super::system::CpuTime;
 
@@ -164,7 +165,7 @@ impl Ranking {
     pub fn top(&self, count: usize) -> Vec<(&[u8], u64)> {
         let mut keys: Vec<_> =
             self.keys.iter().map(|(key, weight)| (&**key, weight.total)).collect();
-        keys.sort_by_key(|&(_, total)| Reverse(total));
+        keys.compact_sort_by_key(|&(_, total)| Reverse(total));
         keys.truncate(count);
         keys
     }

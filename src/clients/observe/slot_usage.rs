@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use base::io::budget::TimeSlice;
 use base::limits::SLOTS;
 use base::slots::{Slot, all_slots};
+use base::sort::CompactSort;
 use cluster::planner::SlotUse;
 use storage::keyspace::Keyspace;
 
@@ -265,7 +266,7 @@ impl SlotUsage {
     /// Returns the truncated name and the commands per second of each key, hottest first.
     pub fn hottest_keys(&self) -> impl Iterator<Item = (&[u8], u64)> {
         let mut keys: Vec<_> = self.commands_by_key.iter().collect();
-        keys.sort_by_key(|(_, commands)| **commands);
+        keys.compact_sort_by_key(|(_, commands)| **commands);
         keys.into_iter().rev().map(|(name, &commands)| (&**name, self.per_second(commands)))
     }
 }

@@ -6,6 +6,7 @@ use base::limits::SLOTS;
 use base::numbers::parse_i64;
 use base::resp::{Cursor, Error};
 use base::slots::Slot;
+use base::sort::CompactSort;
 use cluster::{SlotKeys, all_slots};
 use config::SlotMetrics;
 use engine::core::Core;
@@ -52,9 +53,9 @@ pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
         let mut slots: Vec<Slot> = all_slots().filter(is_own).collect();
         // Both sorts are stable, so slots with equal values stay in numeric order.
         if is_ascending {
-            slots.sort_by_cached_key(|&slot| value_of(core, slot));
+            slots.compact_sort_by_cached_key(|&slot| value_of(core, slot));
         } else {
-            slots.sort_by_cached_key(|&slot| Reverse(value_of(core, slot)));
+            slots.compact_sort_by_cached_key(|&slot| Reverse(value_of(core, slot)));
         }
         slots.truncate(limit);
         slots

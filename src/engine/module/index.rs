@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use base::resp::{Args, Error, OwnedArgs};
+use base::sort::CollectByInserting;
 use clients::Client;
 use cluster::shared::ItemValue;
 
@@ -127,7 +128,10 @@ pub fn flush_with_definitions(
         return sharing::run_for_slot(ctx, slot, |ctx, out| {
             flush(ctx);
             out.ok();
-            Ok(dropped.into_iter().map(|(_, dropped)| (dropped.item, ItemValue::Deleted)).collect())
+            Ok(dropped
+                .into_iter()
+                .map(|(_, dropped)| (dropped.item, ItemValue::Deleted))
+                .collect_by_inserting())
         });
     }
 

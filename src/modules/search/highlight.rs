@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use base::budget::OverBudget;
 use base::resp::{Cursor, Error};
+use base::sort::CompactSort;
 
 use crate::matcher::Matcher;
 use crate::schema::arguments::{count, error, list, shown, value};
@@ -180,7 +181,7 @@ impl Summary {
             }
         }
 
-        fragments.sort_by_key(|fragment| Reverse(matches_in(matches, fragment).len()));
+        fragments.compact_sort_by_key(|fragment| Reverse(matches_in(matches, fragment).len()));
         fragments.truncate(self.fragments);
         fragments
     }

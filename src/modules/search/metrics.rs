@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use base::sort::CompactSort;
 use clients::observe::fields::Fields;
 use clients::observe::prometheus::{MetricKind, MetricsText};
 use storage::keyspace::Keyspace;
@@ -39,7 +40,7 @@ pub fn write(state: &SearchState, keyspace: &Keyspace, shows_names: bool, sheet:
     if !shows_names || indexes.is_empty() {
         return;
     }
-    indexes.sort_by_key(|&(_, bytes)| Reverse(bytes));
+    indexes.compact_sort_by_key(|&(_, bytes)| Reverse(bytes));
     let mut family = |name: &str, kind, help: &str, value_of: &dyn Fn(&Index) -> f64| {
         let name = format!("search_index_{name}");
         sheet.begin(&name, kind, help);

@@ -6,6 +6,7 @@
 //!
 //! The items are named values that all nodes of a cluster share. Each catalog entry is one item.
 
+use base::sort::CollectByInserting;
 use cluster::shared::{ItemKind, ItemText, ItemValue};
 use engine::core::Core;
 use engine::dispatch::sharing::ItemValues;
@@ -31,7 +32,7 @@ pub fn values(edits: Vec<CatalogEdit>) -> ItemValues {
         let value = text.map_or(ItemValue::Deleted, |text| ItemValue::Set(ItemText(text)));
         (item_name(&name), value)
     };
-    edits.into_iter().map(item).collect()
+    edits.into_iter().map(item).collect_by_inserting()
 }
 
 /// Updates the catalog from the cluster-wide items, if either has changed since the last call.

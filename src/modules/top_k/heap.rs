@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 
 use base::alloc::{Mover, size_class};
 use base::budget::{Budget, OverBudget};
+use base::sort::CompactSort;
 use sketch::ITEM_UNITS;
 use storage::data::shareable::Shareable;
 
@@ -65,7 +66,7 @@ impl TopHeap {
     /// Returns the entries that have a count, with the highest first.
     pub fn ranking(&self) -> Vec<&HeapEntry> {
         let mut entries = Vec::from_iter(self.entries().filter(|entry| entry.count > 0));
-        entries.sort_by_key(|entry| Reverse(entry.count));
+        entries.compact_sort_by_key(|entry| Reverse(entry.count));
         entries
     }
 

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use base::sort::CollectByInserting;
 use cluster::LibraryTexts;
 use cluster::shared::{Item, ItemKind, ItemValue, SharedItems};
 use scripting::Scripts;
@@ -29,8 +30,8 @@ impl CopiedLibraries {
     /// Applies and logs the changes that the other shard has made since its last answer. A library
     /// that a client has loaded, replaced or deleted on this node is left alone.
     pub fn follow(&mut self, texts: &LibraryTexts, scripts: &mut Scripts, log: &mut Log) {
-        let own: BTreeMap<_, _> = texts_of(scripts).into_iter().collect();
-        let before = std::mem::replace(&mut self.0, texts.iter().cloned().collect());
+        let own: BTreeMap<_, _> = texts_of(scripts).into_iter().collect_by_inserting();
+        let before = std::mem::replace(&mut self.0, texts.iter().cloned().collect_by_inserting());
         // Follow a library if this node still has the previously copied version, and the other
         // shard has changed it since.
         let follows =

@@ -66,6 +66,7 @@ use base::io::clock::Now;
 use base::io::net::{Connector, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::tls::Tls;
+use base::sort::CompactSort;
 use clients::ClientId;
 use clients::observe::stats::Stats;
 use clients::pause::Pause;
@@ -305,7 +306,7 @@ impl Replication {
     /// Valkey replicas are left out, because they send no node ID.
     pub fn nodes_by_offset(&self) -> Vec<cluster::NodeId> {
         let mut sessions: Vec<_> = self.online_sessions().collect();
-        sessions.sort_by_key(|session| std::cmp::Reverse(session.acked()));
+        sessions.compact_sort_by_key(|session| std::cmp::Reverse(session.acked()));
         sessions.iter().filter_map(|session| session.options().node).collect()
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
+use base::sort::CompactSort;
 use cluster::shared::Items;
 use config::acl::{RulesError, has_blanks};
 use config::{LoadError, OPEN_BUS, UserLine};
@@ -16,7 +17,7 @@ pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> 
     let mut lines = std::mem::take(&mut core.config.startup.users);
     // CONFIG REWRITE writes all users to the main file, including those defined elsewhere. A name
     // is therefore a duplicate only within one origin, and the origins are applied in order.
-    lines.sort_by_key(|line| line.origin);
+    lines.compact_sort_by_key(|line| line.origin);
     let mut seen = BTreeSet::new();
     for line in &lines {
         let Some((name, rules)) = line.words.split_first() else { continue };

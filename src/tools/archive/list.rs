@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use base::limits::SLOTS;
+use base::sort::CompactSort;
 use change_feed::wire::ResetReason;
 
 use super::chunk::{ChunkHeader, FlushEvent};
@@ -89,14 +90,14 @@ fn describe(generation: &Generation, last: &ChunkHeader, verdict: &str) -> Vec<S
         ));
     }
 
-    events.sort_by_key(|&(time_ms, _)| time_ms);
+    events.compact_sort_by_key(|&(time_ms, _)| time_ms);
     events.into_iter().map(|(_, line)| line).collect()
 }
 
 /// Combines the events of a cluster-wide flush under its earliest time. The shards flush at
 /// different times, so undoing only the last event would lose the keys of the other shards.
 fn merge_shards(mut flushes: Vec<FlushEvent>) -> Vec<FlushEvent> {
-    flushes.sort_by_key(|flush| (flush.db, flush.time_ms));
+    flushes.compact_sort_by_key(|flush| (flush.db, flush.time_ms));
     flushes.dedup_by(|later, first| {
         let slot_count = first.slot_count.saturating_add(later.slot_count);
         let is_same = later.db == first.db

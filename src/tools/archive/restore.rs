@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use base::sort::CollectByInserting;
 use change_feed::wire::{FeedCommand, FeedItem, FeedItemKind, SlotRole};
 use consensus::slot_map::Slots;
 use storage::keyspace::Sharding;
@@ -121,7 +122,10 @@ impl ArchiveRestore<'_> {
         }
 
         // Unlike a follower, a restore leaves the target's other items alone.
-        let names = BTreeSet::from_iter(items.iter().map(|item| (item.kind, item.name.clone())));
+        let names = items
+            .iter()
+            .map(|item| (item.kind, item.name.clone()))
+            .collect_by_inserting::<BTreeSet<_>>();
         let own = retry(TARGET_WAIT, || FeedSource::new(self.options).items())?;
         items.extend(
             own.into_iter().filter(|item| !names.contains(&(item.kind, item.name.clone()))),

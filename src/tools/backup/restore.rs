@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use base::io::clock;
 use base::resp::{OwnedArgs, write_command};
 use base::slots::SlotSet;
+use base::sort::CompactSort;
 use storage::keyspace::Sharding;
 use storage::log::write_select;
 use storage::rdb::{RdbDialect, RdbOutput, WriteOptions, commands, dump};
@@ -383,7 +384,7 @@ impl Backup {
     fn write_users(&self, target: &mut NodeConnection, own_name: &[u8]) -> Result<()> {
         let mut users = Vec::from_iter(self.items_of(SharedItemKind::User));
         // Restore this connection's own user last, because it may lose the permission to continue.
-        users.sort_by_key(|&(name, _)| name == own_name);
+        users.compact_sort_by_key(|&(name, _)| name == own_name);
         for (name, rules) in users {
             let words = match rules {
                 Some(rules) => [&b"ACL"[..], b"SETUSER", name, b"reset"]

@@ -8,6 +8,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::sort::{CollectByInserting, CompactSort};
+
 use super::topology::{SourceNode, SourceTopology};
 use crate::options::CliOptions;
 use crate::tool::{Address, NodeConnection, Result, ToolError, log};
@@ -54,7 +56,7 @@ impl WriteFence {
         }
 
         // The replicas come first, so that the application can write for as long as possible.
-        nodes.sort_by_key(|node| node.primary_run_id.is_some());
+        nodes.compact_sort_by_key(|node| node.primary_run_id.is_some());
         Ok(WriteFence { options, nodes, is_temporary })
     }
 
@@ -89,8 +91,11 @@ impl WriteFence {
 
     /// Fails unless the current owners of the slots are the fenced ones, and are still fenced.
     pub(super) fn verify(&self, owners: &[SourceNode]) -> Result<()> {
-        let fenced =
-            BTreeSet::from_iter(self.nodes.iter().filter_map(|node| node.primary_run_id.as_ref()));
+        let fenced = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.primary_run_id.as_ref())
+            .collect_by_inserting::<BTreeSet<_>>();
         for owner in owners {
             let mut node = connect(&self.options, &owner.address)?;
             if !fenced.contains(&owner.run_id)

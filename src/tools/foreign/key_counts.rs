@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::sort::CollectByInserting;
+
 use super::topology::own_slots;
 use crate::tool::topology::property;
 use crate::tool::{NodeConnection, Result, ToolError, log};
@@ -75,7 +77,8 @@ impl KeyCounts {
             return Ok(self.0.values().copied().fold(0, u64::saturating_add));
         }
 
-        let mut places = BTreeSet::from_iter(self.0.keys().chain(standby.0.keys()));
+        let mut places =
+            self.0.keys().chain(standby.0.keys()).collect_by_inserting::<BTreeSet<_>>();
         places.retain(|place| self.0.get(place) != standby.0.get(place));
         let mut message = format!("The key counts differ (differences: {}).", places.len());
         for place @ (db, slot) in places.into_iter().take(DIFFERENCES_SHOWN) {

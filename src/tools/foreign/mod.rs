@@ -43,6 +43,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::io::clock;
+use base::sort::CompactSort;
 use change_feed::wire::{FeedCursor, FeedItem, FeedItemKind, Section};
 
 use self::feed::{ForeignFeed, Purpose};
@@ -223,7 +224,8 @@ impl ChangeSource for ForeignSource {
         self.next_poll_ms = 0;
 
         let mut owners = self.feed.owners()?;
-        owners.sort_by_key(|owner| owner.slots.iter().next().map(|(span, ())| span.first()));
+        owners
+            .compact_sort_by_key(|owner| owner.slots.iter().next().map(|(span, ())| span.first()));
         let mut all = Vec::new();
         let mut indexes = BTreeSet::new();
         for owner in &owners {
@@ -239,7 +241,7 @@ impl ChangeSource for ForeignSource {
         }
         self.indexes = indexes;
 
-        all.sort_by_key(|item| (item.kind, item.name.clone()));
+        all.compact_sort_by_key(|item| (item.kind, item.name.clone()));
         all.dedup_by(|later, first| {
             let is_same = later.kind == first.kind && later.name == first.name;
             if is_same && later.value != first.value {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base::io::clock;
+use base::sort::CollectByInserting;
 use change_feed::wire::{
     FeedCursor, FeedPosition, FeedRecord, Section, SectionHeader, SlotCursor, SlotProgress,
     SlotRole,
@@ -213,7 +214,9 @@ fn adopt(
     }
 
     let mut sections = Vec::new();
-    for position in BTreeSet::from_iter(positions.iter().map(|(_, position)| *position)) {
+    for position in
+        positions.iter().map(|(_, position)| *position).collect_by_inserting::<BTreeSet<_>>()
+    {
         let header = SectionHeader {
             slots: positions.select(|other| *other == position),
             sharded_databases,

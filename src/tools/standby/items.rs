@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::sort::{CollectByInserting, CompactSort};
 use change_feed::wire::{FeedItem, FeedItemKind, ItemCommands};
 
 use crate::options::CliOptions;
@@ -51,7 +52,7 @@ pub(super) fn fetch(node: &mut NodeConnection) -> Result<Vec<FeedItem>> {
         return Err(node.fatal("Unexpected reply to CHANGES ITEMS"));
     };
     let mut items = Vec::from_iter(reply.iter().filter_map(parse));
-    items.sort();
+    items.compact_sort();
     Ok(items)
 }
 
@@ -124,7 +125,7 @@ impl ItemUpdate<'_> {
             }
         }
 
-        creations.sort_by_key(|(item, commands)| (self.is_own_user(item), commands.rank));
+        creations.compact_sort_by_key(|(item, commands)| (self.is_own_user(item), commands.rank));
         self.send(node, &creations)
     }
 
@@ -136,7 +137,8 @@ impl ItemUpdate<'_> {
         policy: &ItemPolicy,
     ) -> Result<bool> {
         let wanted = by_name(self.wanted);
-        let listed_kinds = BTreeSet::from_iter(self.wanted.iter().map(|item| item.kind));
+        let listed_kinds =
+            self.wanted.iter().map(|item| item.kind).collect_by_inserting::<BTreeSet<_>>();
 
         let mut deletions = Vec::new();
         for item in present.iter().filter(|item| policy.kinds.contains(&item.kind)) {
@@ -155,7 +157,7 @@ impl ItemUpdate<'_> {
             }
         }
 
-        deletions.sort_by_key(|(_, commands)| Reverse(commands.rank));
+        deletions.compact_sort_by_key(|(_, commands)| Reverse(commands.rank));
         self.send(node, &deletions)?;
         Ok(!deletions.is_empty())
     }
@@ -206,5 +208,5 @@ impl ItemUpdate<'_> {
 }
 
 fn by_name(items: &[FeedItem]) -> BTreeMap<(FeedItemKind, &[u8]), &[u8]> {
-    items.iter().map(|item| ((item.kind, &item.name[..]), &item.value[..])).collect()
+    items.iter().map(|item| ((item.kind, &item.name[..]), &item.value[..])).collect_by_inserting()
 }

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::rng;
+use base::sort::CompactSort;
 
 use self::local::LocalStore;
 pub(crate) use self::local::PARTIAL_PREFIX;
@@ -135,7 +136,7 @@ impl Location {
     /// The sorted names in this directory.
     pub(crate) fn list(&self) -> Result<Vec<String>> {
         let mut names = self.store.list(&self.path)?;
-        names.sort();
+        names.compact_sort();
         names.dedup();
         Ok(names)
     }

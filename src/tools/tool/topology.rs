@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::sort::CompactSort;
 use consensus::slot_map::{RangeMap, SlotSpan};
 
 use super::{Address, NodeConnection, Result, field};
@@ -28,7 +29,7 @@ fn slot_nodes(node: &mut NodeConnection) -> Result<RangeMap<Vec<Address>>> {
     };
 
     let mut ranges = Vec::from_iter(reply.items().iter().filter_map(parse));
-    ranges.sort_by_key(|(span, _)| span.first());
+    ranges.compact_sort_by_key(|(span, _)| span.first());
     RangeMap::parse(ranges).ok_or_else(|| node.transient("Some slots have two owners"))
 }
 

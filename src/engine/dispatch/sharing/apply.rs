@@ -5,6 +5,7 @@
 //! nodes share (`cluster::shared`). This file applies users and directives itself, and calls the
 //! code that handles the other two.
 
+use base::sort::CollectByInserting;
 use base::text::strerror;
 use cluster::shared::{Item, ItemKind, ItemValue, Items};
 use config::acl::{DEFAULT_USER, RulesError, UserId, has_blanks};
@@ -120,7 +121,9 @@ fn report_users_in_files(core: &mut Core) {
         && cluster.shared().wants_local_names()
     {
         let names = match core.acl.names_in_files(&core.config) {
-            Ok(users) => Some(users.iter().map(|user| ItemKind::User.name(user)).collect()),
+            Ok(users) => {
+                Some(users.iter().map(|user| ItemKind::User.name(user)).collect_by_inserting())
+            }
             Err(error) => {
                 let reason = strerror(&error);
                 log::warn!("Can't look for deleted users in the ACL or config file: {reason}");

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use base::budget::{Budget, OverBudget};
+use base::sort::CompactSort;
 
 use super::builder::{Built, ContainerBuilder, ENTRIES_MAX, PACKED_BYTES_MAX};
 use super::packed::PackedItem;
@@ -133,7 +134,9 @@ impl<'v> EditBatch<'v> {
     /// The edits must have passed [`EditBatch::check`]. Returns the cost of copying the entries
     /// around them, in the units of a [`Budget`]. It is at most proportional to the document.
     pub fn apply(mut self, document: &mut Document) -> usize {
-        self.0.sort_by(|a, b| (&a.location, a.change.rank()).cmp(&(&b.location, b.change.rank())));
+        self.0.compact_sort_by(|a, b| {
+            (&a.location, a.change.rank()).cmp(&(&b.location, b.change.rank()))
+        });
         // Of several removals or replacements at one location, only the first takes effect.
         self.0.dedup_by(|later, first| first.change.rank() > 0 && first.location == later.location);
         edit_value(document, &self.0, 0)

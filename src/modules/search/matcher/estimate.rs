@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use base::sort::CompactSort;
+
 use super::{Matcher, scan};
 use crate::postings::{Postings, TermDictionary};
 use crate::query::{FieldFilter, Pattern, QueryNode};
@@ -29,7 +31,7 @@ pub fn rarest_first(
         !matches!(operands[nth].unweighted(), QueryNode::All | QueryNode::Optional(_))
     };
     let mut order: Vec<usize> = (0..operands.len()).filter(restricts).collect();
-    order.sort_by_cached_key(|&nth| estimator.node(&operands[nth], DEPTH_MAX));
+    order.compact_sort_by_cached_key(|&nth| estimator.node(&operands[nth], DEPTH_MAX));
     order
 }
 

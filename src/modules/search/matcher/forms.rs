@@ -1,5 +1,6 @@
 //! The terms that match a word or a pattern of a query, and which of their postings count.
 
+use base::sort::CompactSort;
 use roaring::RoaringBitmap;
 
 use super::scoring::Scoring;
@@ -75,7 +76,7 @@ impl WordForms {
                 _ => self.others.push(Form { term, languages: Some(languages) }),
             }
         }
-        self.others.sort_by_key(|form| terms.term(form.term).text);
+        self.others.compact_sort_by_key(|form| terms.term(form.term).text);
     }
 
     pub fn all(&self) -> impl Iterator<Item = Form> {

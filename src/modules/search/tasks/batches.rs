@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use base::resp::Error;
+use base::sort::CollectByInserting;
 use bytes::{Buf, Bytes};
 use engine::module::scatter_gather::{SlotsDigest, unreadable_message};
 
@@ -204,7 +205,8 @@ impl BatchMerger {
             return Some(ShardRequest::FirstBatch { cursor, rows_max });
         }
         let asked = self.streams.iter().filter(|stream| stream.wants_batch());
-        let batches_read = asked.map(|stream| (stream.slots, stream.batches_read)).collect();
+        let batches_read =
+            asked.map(|stream| (stream.slots, stream.batches_read)).collect_by_inserting();
         Some(ShardRequest::NextBatch { cursor, rows_max, batches_read })
     }
 

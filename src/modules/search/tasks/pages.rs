@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use base::limits::SLOTS;
 use base::resp::{Error, Reply};
+use base::sort::CollectByInserting;
 use bytes::{Buf, Bytes};
 use engine::module::scatter_gather::SlotsDigest;
 
@@ -361,7 +362,8 @@ impl PageMerger {
             return Ok(());
         }
 
-        self.windows = parts.into_iter().map(|part| (part.slots, part.window)).collect();
+        self.windows =
+            parts.into_iter().map(|part| (part.slots, part.window)).collect_by_inserting();
         if let Some(is_descending) = self.knn_is_descending {
             self.total = self.rows.len();
             self.rows.sort_by(|a, b| a.sort_key.order(&b.sort_key, is_descending));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use base::budget::OverBudget;
 use base::resp::{Args, Cursor, Error, OwnedArgs, Protocol, Reply};
+use base::sort::CompactSort;
 
 use super::best::Hit;
 use super::selection::{LOOKUP_UNITS, Selection};
@@ -143,7 +144,7 @@ impl RowFormat {
         let mut names = BTreeSet::new();
         wanted.retain(|&(_, name)| names.insert(name));
         budget.try_spend(wanted.len() * first.len())?;
-        wanted.sort_by_cached_key(|(_, name)| {
+        wanted.compact_sort_by_cached_key(|(_, name)| {
             first.iter().position(|other| other == name).unwrap_or(usize::MAX)
         });
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::resp::{Cursor, Error, Protocol, Reply};
+use base::sort::CompactSort;
 
 use super::tally::{self, Sums, TallyCommand};
 use super::{CommonOptions, IndexView, QueryTask, TaskSetup};
@@ -203,7 +204,7 @@ impl TallyCommand for SpellCheck {
 
         for (word, counter) in unknown {
             let mut similar: Vec<_> = sums.under(&counter.prefix).collect();
-            similar.sort_by(|(_, a_docs), (_, b_docs)| b_docs.total_cmp(a_docs));
+            similar.compact_sort_by(|(_, a_docs), (_, b_docs)| b_docs.total_cmp(a_docs));
 
             if !is_map {
                 out.raw(b"*3\r\n$4\r\nTERM\r\n");

@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use base::sort::CompactSort;
 use clients::observe::durations::Durations;
 use clients::observe::fields::Fields;
 use clients::observe::prometheus::{MetricKind, MetricsText, count};
@@ -85,7 +86,7 @@ fn percentiles(core: &Core, measured: &[Measured<'_>], sheet: &mut MetricsText) 
     if percentiles.is_empty() {
         return;
     }
-    percentiles.sort_by(f64::total_cmp);
+    percentiles.compact_sort_by(f64::total_cmp);
     percentiles.dedup();
     let quantiles: Vec<String> = percentiles.iter().map(f64::to_string).collect();
 

@@ -7,6 +7,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use base::budget::{Budget, OverBudget};
+use base::sort::CompactSort;
 
 use super::{JsonPath, LOCATION_UNITS, Segment, Selector, locations_of};
 use crate::document::packed::OBJECT;
@@ -107,7 +108,7 @@ impl<'p> PathCreator<'p> {
             let descendants = Segment { descends: true, selectors: vec![Selector::Wildcard] };
             starts.extend(locations_of(&[head, &[descendants]].concat(), root, budget)?);
             starts.retain(|(_, node)| node.as_object().is_some());
-            starts.sort_by(|left, right| left.0.cmp(&right.0));
+            starts.compact_sort_by(|left, right| left.0.cmp(&right.0));
             starts.dedup_by(|left, right| left.0 == right.0);
         }
         Ok(starts)
