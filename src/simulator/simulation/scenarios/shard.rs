@@ -150,14 +150,14 @@ fn a_replica_wakes_a_blocked_reader_only_with_committed_writes() {
         scenario.begin(async move {
             let mut client = Connection::open(address(3), MAX_WAIT).await.unwrap();
             client.call("READONLY").await.unwrap();
-            flag.set(!client.call("XREAD BLOCK 0 STREAMS {b}stream 0").await.unwrap().is_error());
+            flag.set(!client.call("XREAD BLOCK 0 STREAMS {b}events 0").await.unwrap().is_error());
         });
         scenario.run_for(ms(100));
 
         // After this read, the replica knows that all earlier changes are committed.
         scenario.order(3, "DBSIZE");
         scenario.cut_port(0, 6, PORT);
-        scenario.begin(async { _ = ask(0, "XADD {b}stream * field value").await });
+        scenario.begin(async { _ = ask(0, "XADD {b}events * field value").await });
         scenario.run_for(ms(200));
 
         assert!(!has_read.get());
