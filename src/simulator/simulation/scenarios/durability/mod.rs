@@ -47,6 +47,8 @@ fn a_member_refuses_writes_of_its_own() {
             0,
             r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('a', function() end)""##,
         );
+        // The workload leaves keys that are about to expire, which would change the digest.
+        scenario.run_for(TIMEOUT);
         let digest = scenario.call(0, "DEBUG DIGEST");
 
         for request in [

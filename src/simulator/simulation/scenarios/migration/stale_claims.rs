@@ -36,6 +36,10 @@ fn a_replaced_primary_takes_no_slot_that_its_successor_has_given_away() {
         let scenario = Scenario::formed(seed, SHARDS, 2, &directives);
 
         scenario.isolate(&[0]);
+        // Outside quorum mode, the writes that node 0 accepts until it notices that are lost.
+        let has_stopped = || scenario.try_call(0, "GET {b}other").is_none();
+        scenario.run_until("the old primary stops serving", MAX_WAIT, has_stopped);
+
         let successor = || [3, 6].into_iter().find(|&node| scenario.is_primary(node));
         scenario
             .run_until("the failover", MAX_WAIT, || successor().is_some() && scenario.write(TAG));
