@@ -325,6 +325,8 @@ fn ownership_recovery_waits_for_a_source_that_starts_late_and_loads_slowly() {
     for_each_seed(0..1, |seed| {
         let directives = "appendonly no\nsave ''\ncluster-node-timeout 5000";
         let scenario = Scenario::formed(seed, SHARDS, 0, directives);
+        // The workload leaves keys that are about to expire, which would change the count.
+        scenario.run_for(TIMEOUT);
         for key in 0..100 {
             scenario.order(0, &format!("SET {{b}}{key} {key:0100}"));
         }
