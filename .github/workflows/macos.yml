@@ -28,3 +28,4 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --no-self-update
       # The tests include --local-cluster. They get the open-file limit of a new terminal.
       - run: ulimit -Sn 256 && cargo +stable test --locked --no-fail-fast
+      - run: cargo +stable test-long --locked --no-fail-fast

@@ -17,6 +17,7 @@ SHAPES = [
     Shape("group", "compose-group.yaml", "group", size=3, growth=2, lossless=True),
     Shape("neighbor", "compose-group.yaml", "group", size=3, growth=0, lossless=True),
 ]
+PARTS = [shape.name for shape in SHAPES]
 NAME_SERVER = "10.0.0.100"
 
 
@@ -165,9 +166,9 @@ class Project(Deployment):
 
 
 class Compose:
-    def __init__(self, folder):
+    def __init__(self, folder, parts):
         self.folder = folder
-        self.deployments = [Project(shape, folder) for shape in SHAPES]
+        self.deployments = [Project(shape, folder) for shape in SHAPES if shape.name in parts]
 
     def test(self):
         try:

@@ -11,12 +11,11 @@ into one copy of the project, so each test program is built once.
 import sys
 
 sys.dont_write_bytecode = True
-from mutations import SIMULATOR, run_with_tests
+from mutations import LONG_TESTS, MODELS, SIMULATOR, run_with_tests
 
 SEEDS = 10
 
-MODELS = "-p redis-rust-consensus --test models"
-SERVER = "-p redis-rust --test change_feed"
+SERVER = f"{LONG_TESTS} --test change_feed"
 CLI = "-p redis-rust-tools --lib"
 
 RULES = "consensus/lineage/"

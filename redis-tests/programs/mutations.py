@@ -22,7 +22,9 @@ ROOT = Path(__file__).resolve().parents[2]
 # build would reuse the mutated crates.
 WORK = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "mutations"
 
-SIMULATOR = "-p redis-rust-simulator --lib"
+LONG_TESTS = "--config .cargo/long-tests.toml --features long-tests"
+SIMULATOR = f"{LONG_TESTS} --test simulator"
+MODELS = f"{LONG_TESTS} --test models"
 
 SWITCH = """
 fn is_mutant(name: &str) -> bool {
@@ -87,7 +89,7 @@ def compile_checker(module, mutations):
         library.write(SWITCH)
 
     # The model checker itself has to notice a mutation, so no debug assertion may come first.
-    options = "--release -p redis-rust-consensus --test models".split()
+    options = "--release -p redis-rust-consensus --features long-tests --test models".split()
     options += ["--config", "profile.release.package.redis-rust-consensus.opt-level=3"]
     return build_tests(copy, options)
 

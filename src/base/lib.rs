@@ -10,10 +10,13 @@
 //! - The remaining modules are small building blocks: numbers, hashing, glob patterns, checksums,
 //!   compression, sorting and random numbers.
 //!
-//! The feature `testing` adds the simulated I/O and helpers for the tests of other crates. Only
-//! dev-dependencies enable it, so a release binary does not contain that code.
+//! The simulated I/O and the helpers for the tests of other crates are behind `cfg(testing)`, which
+//! `src/build.rs` sets for all builds but releases.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
+
+#[cfg(all(test, not(testing)))]
+compile_error!("release builds leave out the test helpers; use `--profile release-tests` instead");
 
 pub mod alloc;
 pub mod bounds;

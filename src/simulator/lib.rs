@@ -1,13 +1,6 @@
-//! Tests that run complete nodes in a hostile environment. No other crate depends on this one, and
-//! it is empty unless it is built for tests or for the fuzzer.
-//!
-//! - `simulation` runs real nodes in one thread, on simulated networks, disks and clocks. A seed
-//!   chooses the faults, so that every run can be repeated.
-//! - `fuzz` has a fuzz target for each parser of untrusted input. `cargo test` runs their seed
-//!   inputs, and `.ci/fuzz` runs them under libFuzzer.
+//! Gives the fuzzer in `.fuzz/` its targets. In all other builds, this library is empty, and the
+//! code of the crate is only part of the test program `tests.rs`.
 #![deny(unsafe_code)]
 
-#[cfg(any(test, fuzzing))]
+#[cfg(fuzzing)]
 pub mod fuzz;
-#[cfg(test)]
-mod simulation;

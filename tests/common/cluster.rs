@@ -182,11 +182,12 @@ pub fn wait_for_failover(mut has_taken_over: impl FnMut() -> bool) {
     assert!(outcome.is_some(), "no failover within {FAILOVER_TIME_MAX:?}");
 }
 
-/// Waits until all nodes are linked and the cluster state is ok.
+/// Waits until all nodes are linked and have loaded their files, and the cluster state is ok.
 #[track_caller]
 pub fn wait_for_cluster(members: &[Member]) {
     for member in members {
         wait_until("all nodes know each other", || member.sees(members.len() - 1));
+        wait_until("the node has loaded its files", || member.info("loading") == "0");
         wait_until("the cluster serves", || member.cluster_info("cluster_state") == "ok");
     }
 }

@@ -7,7 +7,7 @@
 //! of calls of each command for each seed:
 //!
 //! ```text
-//! FUZZ_SEEDS=100 FUZZ_ROUNDS=50 cargo test --test random_calls
+//! FUZZ_SEEDS=100 FUZZ_ROUNDS=50 cargo test-long replay::
 //! ```
 
 mod contents;

@@ -25,7 +25,7 @@ use std::{env, fs};
 use anyhow::{Context, Result, bail, ensure};
 use harness::process::free_port;
 
-use crate::support::arguments::Arguments;
+use crate::support::arguments::{Arguments, OptionSpec};
 use crate::support::process::{
     ChildProcess, child_command, log_to, wait_for_exit, with_scratch_dir,
 };
@@ -33,6 +33,8 @@ use crate::support::sequence_writer::{count_duplicates, lost_numbers};
 use crate::support::server::{Server, address_list};
 use crate::support::wait::retry;
 
+const OPTIONS: &[OptionSpec] =
+    &[("clusters", "2", "clusters to test; 1 tests only the default URL")];
 const SCRIPT_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../programs/applications");
 const NODES: usize = 9;
 const DIRECTIVES: &str = "--appendonly yes --standalone-split-transactions yes \
@@ -416,9 +418,10 @@ impl<'a> Deployment<'a> {
 
 /// Runs the subcommand `applications`.
 pub fn run() -> Result<()> {
-    let binary = Arguments::parse("SERVER", &[]).binary(0);
+    let arguments = Arguments::parse("SERVER", OPTIONS);
+    let binary = arguments.binary(0);
 
-    for suite in &SUITES {
+    for suite in SUITES.iter().take(arguments.get("clusters")) {
         println!("with cluster-databases {}:", suite.sharded_databases);
         with_scratch_dir("applications", |dir| {
             let mut deployment = Deployment::start(&binary, dir, suite)?;

@@ -1,6 +1,6 @@
 //! The interface to the operating system: sockets (`net`, `tls`), files (`disk`), threads
 //! (`worker`) and clocks (`clock`). Each has a real implementation and a simulated one. The latter
-//! lives in `simulated` and is only compiled with the `testing` feature. The real ones get the
+//! lives in `simulated` and is left out of release builds. The real ones get the
 //! calls that differ between Linux and macOS from `platform`.
 
 pub mod budget;

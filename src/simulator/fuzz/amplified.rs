@@ -88,8 +88,8 @@ mod tests {
         parts.join(&b'`')
     }
 
-    /// Unlike the fuzzer, this runs at the speed of a release build if `cargo test` is given
-    /// `--release`. `SEEDS` is the number of inputs, and `SEED` the first.
+    /// Unlike the fuzzer, this runs at the speed of a release build with the profile
+    /// `release-tests`. `SEEDS` is the number of inputs, and `SEED` the first.
     #[test]
     fn random_amplifications_stay_within_the_limits() {
         let number = |name, default| std::env::var(name).map_or(default, |n| n.parse().unwrap());

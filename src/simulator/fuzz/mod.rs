@@ -1,6 +1,6 @@
 //! The fuzz targets. Each target feeds arbitrary bytes to one part of the node and panics if an
-//! invariant is violated. `.ci/fuzz` runs the targets under libFuzzer. `cargo test` runs each
-//! target on its seed inputs, which include the past findings kept in `tests/data/fuzz/TARGET`.
+//! invariant is violated. `.ci/fuzz` runs the targets under libFuzzer. `cargo test-long` runs
+//! each target on its seed inputs, which include the past findings in `tests/data/fuzz/TARGET`.
 //!
 //! A target repairs lengths, checksums and signatures, so that the fuzzer gets past them. A module
 //! command that takes too much time or memory is a finding in every target (`bench.rs`).

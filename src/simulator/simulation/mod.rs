@@ -11,6 +11,7 @@
 //! - `change_feed` adds a consumer and a standby to some random runs.
 //! - `group` tests what the clients of a failover group observe.
 //! - `bus` tests individual rules of the cluster bus with forged packets.
+//! - `short` is the only simulation that plain `cargo test` runs.
 //! - The remaining tests drive a [`Simulation`] by hand.
 //!
 //! In these modules, *simulated time* is the global time of the simulation (`simulated::now`). The
@@ -29,31 +30,41 @@
 mod agreement;
 mod applications;
 mod availability;
-mod bus;
 mod change_feed;
 mod client;
-mod confirmations;
 mod faults;
-mod group;
 mod healing;
 mod history;
 mod invariants;
 mod listeners;
 mod losses;
 mod operator;
-mod outdated_aof;
 mod plan;
 mod platform;
-mod power_loss;
-mod random;
-mod scenarios;
 mod searches;
 mod server_log;
 mod service;
-mod snapshots;
+mod short;
 mod tasks;
 mod variants;
 mod workload;
+
+#[cfg(feature = "long-tests")]
+mod bus;
+#[cfg(feature = "long-tests")]
+mod confirmations;
+#[cfg(feature = "long-tests")]
+mod group;
+#[cfg(feature = "long-tests")]
+mod outdated_aof;
+#[cfg(feature = "long-tests")]
+mod power_loss;
+#[cfg(feature = "long-tests")]
+mod random;
+#[cfg(feature = "long-tests")]
+mod scenarios;
+#[cfg(feature = "long-tests")]
+mod snapshots;
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
