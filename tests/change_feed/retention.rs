@@ -285,6 +285,24 @@ fn a_stalled_snapshot_blocks_nothing_and_can_be_continued() {
     assert_eq!(slow.digest(), client.ask("DEBUG DIGEST"));
 }
 
+#[test]
+fn turning_the_feed_off_evicts_no_key_for_the_buffers_of_a_reader() {
+    let (_dir, _node, mut client) = start();
+    fill(&mut client, 1000);
+    let limit = number(&mut client, "used_memory") + 6 * MB;
+    client.run(&format!("CONFIG SET maxmemory-policy allkeys-random maxmemory {limit}"));
+
+    let mut reader = Reader::at("0");
+    wait_until("a piece", || !reader.read(&mut client, "COUNT 1") && reader.records.len() > 1);
+    wait_until("the buffers exceed the limit", || number(&mut client, "used_memory") > limit + 2 * MB);
+
+    // Both requests run in one iteration, before the buffers are freed.
+    client
+        .send_raw(&[encode_line("CONFIG SET change-feed-size 0"), encode_line("SET a 1")].concat());
+    assert_eq!([client.read().text(), client.read().text()], ["OK", "OK"]);
+    assert_eq!(number(&mut client, "evicted_keys"), 0);
+}
+
 /// Returns a reader that has stopped in the middle of the node's running snapshot, whose buffers
 /// hold about 400 of these keys.
 fn stall_snapshot(client: &mut Client) -> Reader {

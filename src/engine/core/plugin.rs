@@ -50,7 +50,7 @@ pub trait Plugin: Sync {
     }
 
     /// The memory that is buffered for readers of the log, in bytes. It will be freed soon, so it
-    /// triggers no eviction. This too is asked only while the log's index is enabled.
+    /// triggers no eviction. The buffers may outlast the log's index by one iteration.
     fn log_reader_bytes(&self, _core: &Core) -> usize {
         0
     }
@@ -250,9 +250,6 @@ impl Core {
     /// The sum of [`Plugin::log_reader_bytes`]. With `maxmemory`, every request needs it.
     #[inline]
     pub(super) fn log_reader_bytes(&self) -> usize {
-        if !self.log.index().is_enabled() {
-            return 0;
-        }
         self.plugins.all.iter().map(|plugin| plugin.log_reader_bytes(self)).sum()
     }
 
