@@ -15,7 +15,7 @@
 {{- end }}
 
 {{- $managed := include "redis-rust.directives" . | fromYaml | keys }}
-{{- $managed = concat $managed (list "cluster-enabled" "failover-group" "replicaof" "slaveof" "daemonize" "availability-zone" "change-feed-size") }}
+{{- $managed = concat $managed (list "cluster-enabled" "failover-group" "shards" "replicaof" "slaveof" "daemonize" "availability-zone" "change-feed-size") }}
 {{- range keys $values.config }}
   {{- if regexMatch "^(requirepass.*|cluster-secret.*|(master|primary)(auth|user)|user|aclfile)$" . }}
     {{- fail (printf "config.%s is not allowed. Use the values under auth." .) }}
