@@ -31,6 +31,10 @@ pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
     let hands_over = ctx.args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"FAILOVER"));
     if hands_over {
+        // A request that will be refused must not promote this node first.
+        if !ctx.client.is_replica() {
+            ctx.client.check_may_change_kind()?;
+        }
         super::replicaof::take_over(ctx)?;
     }
 
