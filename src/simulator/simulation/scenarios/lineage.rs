@@ -92,7 +92,11 @@ impl<'a> Reader<'a> {
 
 impl Scenario {
     fn feed_cluster(seed: u64, replicas: usize, directives: &str) -> Scenario {
-        Scenario::formed(seed, 3, replicas, &format!("{FEED}\n{directives}"))
+        let scenario = Scenario::formed(seed, 3, replicas, &format!("{FEED}\n{directives}"));
+
+        // The workload leaves keys that are about to expire, which would put a reader behind.
+        scenario.run_for(TIMEOUT);
+        scenario
     }
 
     /// Starts node 0 outside a cluster, with replicas.

@@ -241,10 +241,20 @@ fn a_target_with_old_files_gets_no_part_of_a_slot() {
         scenario.hold_offer([slot_of(TAG).0; 2], 1);
         let backup = simulated::host(1, |host| host.disk.clone());
 
-        // The source does not hear that it may delete its copy.
+        // The source must hear of the accept, but not that it may delete its copy. Node 2 passes on
+        // the former, and is then cut off from the target, because it would also relay the latter.
         scenario.cut_port(1, 0, BUS_PORT);
         scenario.release_offer();
+        let target = scenario.id(1);
+        let knows_accept = |cluster: &Cluster| {
+            let owner = cluster.slots().owner(slot_of(TAG));
+            owner.is_some_and(|owner| cluster.nodes()[owner].id == target)
+        };
+        scenario.run_until("the accept", MAX_WAIT, || scenario.cluster(2, knows_accept));
+        scenario.cut_port(1, 2, BUS_PORT);
+
         scenario.wait_for_state(0, "success");
+        assert_eq!(scenario.keys_of_tag(0), keys);
 
         scenario.stop(1, Crash::Kill);
         scenario.restore_data_files(1, backup);
