@@ -294,7 +294,9 @@ fn turning_the_feed_off_evicts_no_key_for_the_buffers_of_a_reader() {
 
     let mut reader = Reader::at("0");
     wait_until("a piece", || !reader.read(&mut client, "COUNT 1") && reader.records.len() > 1);
-    wait_until("the buffers exceed the limit", || number(&mut client, "used_memory") > limit + 2 * MB);
+    wait_until("the buffers exceed the limit", || {
+        number(&mut client, "used_memory") > limit + 2 * MB
+    });
 
     // Both requests run in one iteration, before the buffers are freed.
     client
