@@ -13,6 +13,11 @@ pub(crate) fn format_time(unix_ms: u64) -> String {
 /// Parses a time, and rounds it down to milliseconds. It must end with `Z` or an offset such as
 /// `+01:00`, because guessing the zone could restore the wrong hour.
 pub(crate) fn parse_time(text: &str) -> Option<u64> {
+    // jiff accepts a named zone after the offset, but ignores it even if the two disagree.
+    if text.contains('[') {
+        return None;
+    }
+
     let time: Timestamp = text.parse().ok()?;
     u64::try_from(time.as_millisecond()).ok()
 }
@@ -35,5 +40,6 @@ mod tests {
         for text in ["2027-01-05T09:30:00", "2027-02-30T09:30:00Z", "2027-01-05T09:30:0é", ""] {
             assert_eq!(normalize(text), None);
         }
+        assert_eq!(normalize("2027-01-05T09:30:00Z[Europe/Berlin]"), None);
     }
 }
