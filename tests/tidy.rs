@@ -26,6 +26,11 @@ const LAYERED_CRATES: &[&str] =
 /// The crates that reach the change feed only through traits. Its directive is in `config`.
 const BELOW_CHANGE_FEED: &[&str] = &["clients", "persistence", "proxy", "engine"];
 
+/// Words that would give a module the whole node instead of a `ModuleCore`.
+const WHOLE_NODE: &[&str] = &["Core", "Command::new("];
+/// This file declares FT.CONFIG SET, which is CONFIG SET under another name.
+const WHOLE_NODE_EXCEPTION: &str = "modules/search/commands/mod";
+
 /// Calls that hide a condition or an effect. Code in `src` uses `if` or `match` instead.
 const DISGUISES: &[&str] = &[".filter(|_|", ".inspect("];
 
@@ -205,6 +210,11 @@ fn check_words(source: &Source, findings: &mut Findings) {
         let count = code.matches("change_feed").count() + code.matches("ChangeFeed").count();
         note("names the change feed", count);
     }
+    if source.is_in("modules") && !source.is_in(WHOLE_NODE_EXCEPTION) {
+        for word in WHOLE_NODE {
+            note("a module gets the whole node", word_starts(&source.code, word).count());
+        }
+    }
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {
             note(word, word_starts(source.without_tests(), word).count());
@@ -350,6 +360,9 @@ fn every_rule_finds_its_violation() {
         let rules: Vec<&str> = findings.keys().map(|(rule, _)| *rule).collect();
         assert_eq!(rules, [rule], "{text}");
     }
+    let module = Source::new("src/modules/json/x.rs", "//! x\nfn f(core: &Core) {}\n".to_string());
+    assert_eq!(check(&module).len(), 1);
+
     let in_tests = "//! x\nmod tests {\n    use std::fs;\n}\n";
     assert!(check(&Source::new("src/engine/dispatch/x.rs", in_tests.to_string())).is_empty());
 }

@@ -7,6 +7,7 @@ use clients::client::{Awaited, Deadline};
 use engine::dispatch::Context;
 use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use persistence::aof::backup::Backup;
 
 fn start(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.lacks_data() {
@@ -27,13 +28,13 @@ fn seal(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn abort(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.aof.backup.abort(&ctx.core.reclaimer)?;
+    ctx.core.with_backup(|backup, _, reclaimer| backup.abort(reclaimer))?;
     ctx.client.reply.ok();
     Ok(())
 }
 
 fn cleanup(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.aof.backup.clean_up(&ctx.core.config, &ctx.core.reclaimer)?;
+    ctx.core.with_backup(Backup::clean_up)?;
     ctx.client.reply.ok();
     Ok(())
 }

@@ -65,7 +65,7 @@ pub fn client_kill(ctx: &mut Context<'_>) -> Result<(), Error> {
         } else if ctx.client.link().is_some_and(|link| link.client == Some(id)) {
             proxy::close_after_batch(ctx.core, id);
         } else {
-            ctx.core.tasks.push(Task::Close(id));
+            ctx.core.defer(Task::Close(id));
         }
     }
 
@@ -236,7 +236,7 @@ pub fn client_pause(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn client_unpause(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.clients.pause_mut().end(PauseBy::Command) {
-        ctx.core.tasks.push(Task::Unpaused);
+        ctx.core.defer(Task::Unpaused);
     }
     ctx.client.reply.ok();
     Ok(())

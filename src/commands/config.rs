@@ -198,7 +198,7 @@ fn reply_once_applied(ctx: &mut Context<'_>, change: ConfigChange, sets_password
     if !change.reactions.is_empty() {
         let client = (!in_exec).then_some(ctx.client.id);
         let sets_password = sets_password && !replies_now;
-        ctx.core.tasks.push(Task::Reconfigure { client, change, sets_password });
+        ctx.core.defer(Task::Reconfigure { client, change, sets_password });
     }
 }
 

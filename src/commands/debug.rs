@@ -120,7 +120,7 @@ fn assert(_: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn panic(ctx: &mut Context<'_>) -> Result<(), Error> {
-    panic!("DEBUG PANIC called at Unix time {}", ctx.core.now.unix_s());
+    panic!("DEBUG PANIC called at Unix time {}", ctx.core.now().unix_s());
 }
 
 /// Asks for more memory than any machine has. This ends the process.
@@ -139,14 +139,14 @@ fn oom(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn segfault(ctx: &mut Context<'_>) -> Result<(), Error> {
     let args = ctx.args.to_owned();
-    ctx.core.tasks.push(Task::Segfault { client: ctx.client.id, args });
+    ctx.core.defer(Task::Segfault { client: ctx.client.id, args });
     Ok(())
 }
 
 /// RESTART first runs a normal shutdown. CRASH-AND-RECOVER does not.
 fn restart(ctx: &mut Context<'_>) -> Result<(), Error> {
     let delay_ms = ctx.args.get(2).map_or(Ok(0), parse_i64)?;
-    ctx.core.tasks.push(Task::Restart {
+    ctx.core.defer(Task::Restart {
         client: ctx.client.id,
         graceful: ctx.args.at(1).eq_ignore_ascii_case(b"RESTART"),
         delay_ms: u64::try_from(delay_ms).unwrap_or(0),
@@ -176,14 +176,14 @@ fn load_aof(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("DEBUG LOADAOF is not allowed in a transaction or a script"));
     }
     check_not_quorum_mode(ctx, "LOADAOF")?;
-    ctx.core.tasks.push(Task::LoadAof { client: ctx.client.id });
+    ctx.core.defer(Task::LoadAof { client: ctx.client.id });
     Ok(())
 }
 
 /// DEBUG STOP-SAVING: makes the background save or rewrite fail. Redis's tests cause this failure
 /// by killing the child process. This server has no such process.
 fn stop_saving(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.tasks.push(Task::StopSaving);
+    ctx.core.defer(Task::StopSaving);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -220,7 +220,7 @@ fn reload(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.ok();
     }
     let client = (!in_exec).then_some(ctx.client.id);
-    ctx.core.tasks.push(Task::Reload { client, how });
+    ctx.core.defer(Task::Reload { client, how });
     Ok(())
 }
 

@@ -21,7 +21,7 @@ pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {
         if !ctx.core.replication.is_failing_over() {
             return Err(Error::err("No failover in progress."));
         }
-        ctx.core.tasks.push(Task::AbortFailover);
+        ctx.core.defer(Task::AbortFailover);
         ctx.client.reply.ok();
         return Ok(());
     }

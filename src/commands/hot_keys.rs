@@ -34,7 +34,7 @@ pub fn hotkeys_start(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let options = parse_options(ctx.core, ctx.cursor(2))?;
     ctx.core.stats.hot_keys =
-        Some(Box::new(HotKeys::start(options, ctx.core.stats.moment(ctx.core.now))));
+        Some(Box::new(HotKeys::start(options, ctx.core.stats.moment(ctx.core.now()))));
     ctx.core.stats.renew_triggers();
     ctx.client.reply.ok();
     Ok(())
@@ -135,7 +135,7 @@ fn parse_between(what: &str, arg: &[u8], max: u64) -> Result<u64, Error> {
 
 /// HOTKEYS STOP. The reply is null if no recording runs.
 pub fn hotkeys_stop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let now = ctx.core.stats.moment(ctx.core.now);
+    let now = ctx.core.stats.moment(ctx.core.now());
     match ctx.core.stats.hot_keys.as_mut().filter(|hot_keys| hot_keys.is_running()) {
         Some(hot_keys) => {
             hot_keys.stopped = Some(now);
@@ -186,7 +186,7 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Returns the numeric fields of HOTKEYS GET that apply to the options of the recording.
 fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
     let HotKeys { options, started, all, selected, sampled, .. } = hot_keys;
-    let end = hot_keys.stopped.unwrap_or(core.stats.moment(core.now));
+    let end = hot_keys.stopped.unwrap_or(core.stats.moment(core.now()));
     let has_slots = options.slots.is_some();
     let has_samples = has_slots && options.sample_ratio > 1;
     let user_us = end.cpu.user_us.saturating_sub(started.cpu.user_us);
@@ -199,7 +199,7 @@ fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
         (has_samples, "net-bytes-sampled-commands-selected-slots", sampled.bytes),
         (has_slots, "net-bytes-all-commands-selected-slots", selected.bytes),
         (true, "net-bytes-all-commands-all-slots", all.bytes),
-        (true, "collection-start-time-unix-ms", core.now.skew().to_unix_ms(started.at_ms)),
+        (true, "collection-start-time-unix-ms", core.now().skew().to_unix_ms(started.at_ms)),
         (true, "collection-duration-ms", end.at_ms.saturating_sub(started.at_ms)),
         (options.by_cpu, "total-cpu-time-user-ms", user_us / 1000),
         (options.by_cpu, "total-cpu-time-sys-ms", system_us / 1000),

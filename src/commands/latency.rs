@@ -23,7 +23,7 @@ pub fn latency_graph(ctx: &mut Context<'_>) -> Result<(), Error> {
         let shown = String::from_utf8_lossy(event);
         return Err(Error::err(format_args!("No samples available for event '{shown}'")));
     };
-    let graph = graph::render(series, ctx.core.now.unix_s());
+    let graph = graph::render(series, ctx.core.now().unix_s());
     ctx.client.reply.verbatim("txt", graph.as_bytes());
     Ok(())
 }

@@ -17,7 +17,7 @@ fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
 }
 
 pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.memory.update_peak(ctx.core.now.unix_s());
+    ctx.core.memory.update_peak(ctx.core.now().unix_s());
     let usage = current_usage(ctx);
     let clients = ctx.core.clients.len();
     let report = doctor::report(&usage, &ctx.core.stats.system, clients);
@@ -61,7 +61,7 @@ pub fn memory_purge(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn memory_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.memory.update_peak(ctx.core.now.unix_s());
+    ctx.core.memory.update_peak(ctx.core.now().unix_s());
     let usage = current_usage(ctx);
     let reply = &mut ctx.client.reply;
     let begun = reply.map_deferred();

@@ -158,7 +158,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     let source = ctx.core.config.bind_source_addr.clone();
-    let tls = ctx.core.certificates.for_migrate().cloned();
+    let tls = ctx.core.certificates().for_migrate().cloned();
     let cluster = ctx.core.cluster.as_ref();
     let request = MigrateRequest {
         identity: cluster.and_then(|cluster| {
@@ -257,8 +257,9 @@ fn send(
     fence: Option<Fence>,
     keys: &[Key<'_>],
 ) -> MigrateOutcome {
-    let now = core.now;
-    let Core { keyspace, migration, connector, config, .. } = core;
+    let now = core.now();
+    let connector = &core.connector().clone();
+    let Core { keyspace, migration, config, .. } = core;
 
     let template = RestoreTemplate {
         command: if config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" },

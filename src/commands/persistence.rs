@@ -26,7 +26,7 @@ pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.snapshots.is_saving() || is_exporting {
         return Err(Error::err(IN_PROGRESS));
     }
-    ctx.core.tasks.push(Task::Save { client: ctx.client.id });
+    ctx.core.defer(Task::Save { client: ctx.client.id });
     Ok(())
 }
 
@@ -61,7 +61,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.core.snapshots.schedule();
         ctx.client.reply.simple("Background saving scheduled");
     } else {
-        ctx.core.tasks.push(Task::BackgroundSave { client: ctx.client.id });
+        ctx.core.defer(Task::BackgroundSave { client: ctx.client.id });
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn cancel_bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.snapshots.is_saving() {
         log::info!("Background saving will be aborted due to user request");
-        ctx.core.tasks.push(Task::CancelSave);
+        ctx.core.defer(Task::CancelSave);
         ctx.client.reply.simple("Background saving cancelled");
     } else if ctx.core.snapshots.unschedule() {
         ctx.client.reply.simple("Scheduled background saving cancelled");
@@ -91,7 +91,7 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.core.aof.forget_failures();
         ctx.client.reply.simple("Background append only file rewriting scheduled");
     } else {
-        ctx.core.tasks.push(Task::RewriteAof { client: ctx.client.id });
+        ctx.core.defer(Task::RewriteAof { client: ctx.client.id });
     }
     Ok(())
 }

@@ -99,7 +99,7 @@ fn synchronize(
         engine::dispatch::proxy::check_nodes_for(ctx.core, 0)?;
     }
 
-    ctx.core.tasks.push(Task::Sync { client: ctx.client.id, request });
+    ctx.core.defer(Task::Sync { client: ctx.client.id, request });
     Ok(())
 }
 
@@ -124,7 +124,7 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
             // (`event_loop/primary_link.rs`). Other clients get no reply.
             b"getack" => return Ok(()),
             b"backup" if value.eq_ignore_ascii_case(b"done") => {
-                BackupKind::OneOff.record(ctx.core, ctx.core.now.unix_s());
+                BackupKind::OneOff.record(ctx.core, ctx.core.now().unix_s());
             }
             b"backup" => backup(ctx, value)?,
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
@@ -153,16 +153,17 @@ fn backup(ctx: &mut Context<'_>, step: &[u8]) -> Result<(), Error> {
         b"reserve" | b"pause" if pausing.is_some() => {
             return try_again("Another backup is beginning");
         }
-        b"reserve" => core.snapshots.reserve(core.now.seconds() + BACKUP_RESERVATION_S),
+        b"reserve" => core.snapshots.reserve(core.now().seconds() + BACKUP_RESERVATION_S),
         b"pause" if is_busy => {}
         b"pause" => {
-            core.clients.pause_mut().start_backup(ctx.client.id, core.now.ms() + BACKUP_PAUSE_MS);
+            let until_ms = core.now().ms() + BACKUP_PAUSE_MS;
+            core.clients.pause_mut().start_backup(ctx.client.id, until_ms);
             core.update_expire_mode();
         }
         b"resume" if pausing == Some(ctx.client.id) => {
             core.clients.pause_mut().end(PauseBy::Backup);
             core.snapshots.reserve(0);
-            core.tasks.push(Task::Unpaused);
+            core.defer(Task::Unpaused);
             return Ok(());
         }
         b"resume" => return try_again("The pause for this backup has ended too early"),
@@ -246,7 +247,7 @@ fn acknowledge(ctx: &mut Context<'_>, index: usize) {
     let synced = named(b"FACK").unwrap_or(0);
     let confirmed = named(b"SAFE").unwrap_or(processed);
     let ack = ReplicaAck { processed, synced, confirmed };
-    ctx.core.replication.on_ack(ctx.client.id, ack, ctx.core.now.ms());
+    ctx.core.replication.on_ack(ctx.client.id, ack, ctx.core.now().ms());
 }
 
 /// REPLCONF EXPIRE key DB db: a replica asks this primary to delete a key that has expired by the

@@ -29,7 +29,7 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
         flush(ctx, None, free);
         let loads = ctx.core.is_loading();
         if !loads && (ctx.core.snapshots.is_saving() || !ctx.core.config.save.is_empty()) {
-            ctx.core.tasks.push(Task::AllFlushed);
+            ctx.core.defer(Task::AllFlushed);
         }
     })
 }
@@ -103,7 +103,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
-        ctx.core.memory.update_peak(ctx.core.now.unix_s());
+        ctx.core.memory.update_peak(ctx.core.now().unix_s());
     }
 
     if ctx.client.is_standalone() && ctx.is_alone() && proxy::forward_info(ctx, sections) {
@@ -150,13 +150,13 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     if abort {
-        let was_scheduled = ctx.core.lifecycle.take_scheduled().is_some();
-        let was_postponed = ctx.core.postponed_shutdown.take().is_some();
-        if !was_scheduled && !was_postponed && !ctx.core.lifecycle.is_shutting_down() {
+        let was_scheduled = ctx.core.take_scheduled_shutdown().is_some();
+        let was_postponed = ctx.core.take_postponed_shutdown().is_some();
+        if !was_scheduled && !was_postponed && !ctx.core.lifecycle().is_shutting_down() {
             return Err(Error::err("No shutdown in progress."));
         }
         log::info!("Shutdown manually aborted.");
-        ctx.core.tasks.push(Task::AbortShutdown);
+        ctx.core.defer(Task::AbortShutdown);
         ctx.client.reply.ok();
         return Ok(());
     }
@@ -171,7 +171,7 @@ pub fn shutdown(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(busy);
     }
 
-    ctx.core.tasks.push(Task::Shutdown { client: ctx.client.id, how });
+    ctx.core.defer(Task::Shutdown { client: ctx.client.id, how });
     Ok(())
 }
 
@@ -202,7 +202,7 @@ fn parse_db(arg: &[u8], message: &'static str) -> Result<i32, Error> {
 pub fn time(ctx: &mut Context<'_>) -> Result<(), Error> {
     // The node's clock advances while a script is busy. Otherwise a script that polls TIME could
     // loop forever.
-    let now_us = ctx.core.now.unix_us;
+    let now_us = ctx.core.now().unix_us;
     ctx.client.reply.array(2);
     ctx.client.reply.bulk_int((now_us / 1_000_000) as i64);
     ctx.client.reply.bulk_int((now_us % 1_000_000) as i64);

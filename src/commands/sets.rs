@@ -319,17 +319,17 @@ fn pop_unexpired(ctx: &mut Context<'_>, count: Option<usize>) -> Result<(), Erro
     } else if taken.is_empty() {
         reply.null();
     }
+    let mut expiries = Vec::with_capacity(taken.len());
     for member in &taken {
         reply.bulk(member);
-        if let Some(expiries) = &mut ctx.core.popped_expiries {
-            expiries.push(set.expiry_of(Element::Bytes(member)));
-        }
+        expiries.push(set.expiry_of(Element::Bytes(member)));
         set.remove(member);
     }
 
     if !taken.is_empty() {
         let is_empty = set.is_empty();
         keyspace.reindex(db, &key);
+        ctx.core.note_popped_expiries(expiries);
         popped(ctx, &key, taken.len());
         propagate_removals(ctx, &key, &taken);
         if is_empty {

@@ -306,7 +306,7 @@ pub(super) fn getdel(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Deletes a key, and propagates DEL. Returns whether the key existed.
-pub fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: FreeMode) -> bool {
+pub(super) fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: FreeMode) -> bool {
     let db = ctx.client.db;
     let existed = ctx.core.keyspace.remove(db, key, free);
     if existed {

@@ -165,7 +165,7 @@ fn poll_now(core: &mut Core, table: &'static Table) {
         if let Some((wake_ms, _)) = core.plugins[FEED].reads.waiting.get_mut(&client) {
             *wake_ms = u64::MAX;
         }
-        core.laps.pause();
+        core.pause_command_timer();
         blocked::wake(core, table, client);
         if slice.is_over() {
             break;

@@ -212,6 +212,7 @@ impl FetchWork<'_> {
 
     /// An answer can be lost, so a reader has caught up only once it asks and gets no records.
     fn note_reader(&mut self, address: &str) {
+        let now_ms = self.core.now().ms();
         let is_referred =
             |(_, verdict): (_, &SlotVerdict)| matches!(verdict, SlotVerdict::Elsewhere { .. });
         let is_behind = self.answer.has_more
@@ -234,7 +235,7 @@ impl FetchWork<'_> {
                 };
             }
         }
-        self.core.plugins[FEED].reads.readers.note(address, confirmed_offset, self.core.now.ms());
+        self.core.plugins[FEED].reads.readers.note(address, confirmed_offset, now_ms);
     }
 
     /// Reads the slots that are furthest behind, but only up to the position of the next group.

@@ -75,7 +75,7 @@ pub fn is_due(core: &Core) -> bool {
     core.plugins[FEED].logged.lineage.is_on() != (core.config.change_feed_size > 0)
         || needs_new_id(core)
         || !writer.notices.is_empty()
-        || writer.is_notice_check_due(core.now.ms())
+        || writer.is_notice_check_due(core.now().ms())
 }
 
 /// Whether this node is a primary that may add a unit to its log.
@@ -118,7 +118,7 @@ pub fn poll(core: &mut Core) {
         for notice in take(&mut core.plugins[FEED].lineage_writer.notices) {
             change(core, |lineage| lineage.on_notice(&notice));
         }
-        if core.plugins[FEED].lineage_writer.is_notice_check_due(core.now.ms()) {
+        if core.plugins[FEED].lineage_writer.is_notice_check_due(core.now().ms()) {
             give_up_overdue_notices(core);
         }
     });
@@ -271,8 +271,9 @@ fn with_keys(keyspace: &Keyspace, slots: &Slots) -> Slots {
 }
 
 fn schedule_notice_check(core: &mut Core) {
+    let now_ms = core.now().ms();
     let check = &mut core.plugins[FEED].lineage_writer.notice_check;
-    check.get_or_insert((core.now.ms() + NOTICE_WAIT_MS, Slots::default()));
+    check.get_or_insert((now_ms + NOTICE_WAIT_MS, Slots::default()));
 }
 
 fn give_up_overdue_notices(core: &mut Core) {
@@ -281,7 +282,7 @@ fn give_up_overdue_notices(core: &mut Core) {
 
     let waiting = current(core).map(ShardLineage::awaiting_notice).unwrap_or_default();
     if !waiting.is_empty() {
-        let due_ms = core.now.ms() + NOTICE_WAIT_MS;
+        let due_ms = core.now().ms() + NOTICE_WAIT_MS;
         core.plugins[FEED].lineage_writer.notice_check = Some((due_ms, waiting));
     }
 }

@@ -137,7 +137,7 @@ pub fn read_copy(
         return Ok(());
     };
 
-    job.used_ms = core.now.ms();
+    job.used_ms = core.now().ms();
     if position_at(core, job.position.offset) != Some(job.position) {
         job.cancel(core, "the history has changed");
         return Err(CopyLost);
@@ -162,7 +162,7 @@ pub fn read_copy(
 /// Starts a snapshot, or returns `None` if the reader must ask again. Nothing is queued, because
 /// the slots might no longer be served here when their turn comes.
 fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     let position = position_at(core, core.log.end())?;
     if read.slots.within(&readable_at(core, position.offset)) != *read.slots {
         return None;
@@ -173,7 +173,7 @@ fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
         && !core.keyspace.effects.deletions.has_pending();
     let is_free = core.snapshots.is_idle()
         && !core.keyspace.is_in_snapshot()
-        && !core.snapshots.is_reserved(core.now.seconds());
+        && !core.snapshots.is_reserved(core.now().seconds());
 
     let copies = &mut core.plugins[FEED].reader.copies;
     if !is_between_units || !is_free || now_ms < copies.paused_until_ms {
@@ -219,7 +219,7 @@ fn start_job(core: &mut Core, read: &CopyRead<'_>) -> Option<CopyJob> {
 /// Ends the jobs that nobody reads, and keeps the running snapshot out of everybody's way. With
 /// `is_save_waiting`, that snapshot must either go to a file or end.
 pub(super) fn poll(core: &mut Core, is_save_waiting: bool) {
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     let mut finished_jobs = 0;
     for mut job in std::mem::take(&mut core.plugins[FEED].reader.copies.jobs).into_iter().rev() {
         finished_jobs += usize::from(job.is_finished);
@@ -458,7 +458,7 @@ impl CopyJob {
 
     /// Moves the snapshot to a file if necessary. Returns the reason if the job must end.
     fn poll(&mut self, core: &mut Core, is_save_waiting: bool) -> Result<(), &'static str> {
-        let now_ms = core.now.ms();
+        let now_ms = core.now().ms();
         if core.is_replica() {
             return Err("this node has become a replica");
         }

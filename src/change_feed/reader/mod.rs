@@ -90,7 +90,8 @@ pub fn poll(core: &mut Core) {
     discard_outdated(core);
     if core.log.index().is_enabled() {
         visibility::request_acks_if_due(core);
-        core.plugins[FEED].reader.scans.expire(core.now.ms());
+        let now_ms = core.now().ms();
+        core.plugins[FEED].reader.scans.expire(now_ms);
         copy::poll(core, false);
     }
 }
@@ -99,7 +100,7 @@ pub fn poll(core: &mut Core) {
 pub(super) fn retain_log(core: &mut Core) -> u64 {
     discard_outdated(core);
 
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     let is_disk_needed = is_disk_needed(core);
     let retention = &mut core.plugins[FEED].reader.retention;
     if is_disk_needed {

@@ -93,7 +93,7 @@ pub fn read_log(
         return Ok(());
     }
 
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     let mut scan = core.plugins[FEED].reader.scans.take(from, &core.log, now_ms)?;
     match scan.run(core, table, limit, budget, &mut sections) {
         Ok(()) => {}

@@ -50,7 +50,7 @@ pub fn visible_offset(core: &Core) -> Option<u64> {
     let mut visible = commit_point(&core.aof, &quorum)?.min(log.end());
     if !quorum.is_required() {
         for replica in core.replication.online_sessions() {
-            let is_responsive = core.now.ms() <= replica.heard_ms() + silence_ms_max;
+            let is_responsive = core.now().ms() <= replica.heard_ms() + silence_ms_max;
             if replica.has_caught_up() && is_responsive {
                 visible = visible.min(replica.acked());
             }
@@ -61,16 +61,17 @@ pub fn visible_offset(core: &Core) -> Option<u64> {
 
 /// Asks the replicas to acknowledge `offset`. Unasked, they do so only once per second.
 pub(super) fn request_acks(core: &mut Core, offset: u64) {
+    let now_ms = core.now().ms();
     let last = &mut core.plugins[FEED].reader.last_ack_request;
     if !(offset..=core.log.end()).contains(&last.offset) {
-        *last = AckRequest { offset: core.log.end(), at_ms: core.now.ms() };
+        *last = AckRequest { offset: core.log.end(), at_ms: now_ms };
         core.replication.request_acks();
     }
 }
 
 pub(super) fn request_acks_if_due(core: &mut Core) {
     let is_due =
-        core.now.ms() >= core.plugins[FEED].reader.last_ack_request.at_ms + ACK_INTERVAL_MS;
+        core.now().ms() >= core.plugins[FEED].reader.last_ack_request.at_ms + ACK_INTERVAL_MS;
     if is_due && !core.is_replica() && !core.replication.sessions().is_empty() {
         request_acks(core, core.log.last_unit_end());
     }

@@ -69,7 +69,7 @@ impl ClearingJob {
                 args.extend(names.iter().map(|name| &**name));
                 core.log.push(db, args.into_iter());
             }
-            core.indexes.follow(&mut core.keyspace, &core.config);
+            core.follow_journal();
 
             if slice.is_over() {
                 return false;

@@ -102,7 +102,7 @@ pub fn demote(core: &mut Core) -> Result<(), Error> {
     log::info!("Demoting {} slots to standby slots. Clients can no longer write.", count(&demoted));
     set_following(core, &demoted.filter_map(|()| Some(Following { is_empty, ..Following::NEW })));
     ownership::announce(core, true);
-    core.tasks.push(Task::UnblockWriters);
+    core.defer(Task::UnblockWriters);
     Ok(())
 }
 

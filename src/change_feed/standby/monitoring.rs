@@ -18,8 +18,8 @@ const LAG_MS_MAX: u64 = 60_000;
 fn lag_ms(core: &Core) -> u64 {
     let unresolved_since_ms = core.plugins[FEED].standby.unresolved_since_ms;
     let lag_of = |slot: &Following| match slot.resolved_ms {
-        0 => unresolved_since_ms.map_or(0, |since_ms| core.now.ms().saturating_sub(since_ms)),
-        resolved_ms => core.now.unix_ms().saturating_sub(resolved_ms),
+        0 => unresolved_since_ms.map_or(0, |since_ms| core.now().ms().saturating_sub(since_ms)),
+        resolved_ms => core.now().unix_ms().saturating_sub(resolved_ms),
     };
     ownership::served_standby_slots(core).iter().map(|(_, slot)| lag_of(slot)).max().unwrap_or(0)
 }
@@ -40,6 +40,7 @@ pub(crate) fn describe(core: &Core, fields: &mut Fields) {
 
 /// Returns the current health issues. The cron must call this regularly.
 pub(crate) fn check_health(core: &mut Core) -> Vec<ServiceIssue> {
+    let now_ms = core.now().ms();
     if !core.is_standby() {
         core.plugins[FEED].standby.unresolved_since_ms = None;
         return Vec::new();
@@ -48,8 +49,7 @@ pub(crate) fn check_health(core: &mut Core) -> Vec<ServiceIssue> {
     let slots = ownership::served_standby_slots(core);
     let any = |test: fn(&Following) -> bool| slots.iter().any(|(_, slot)| test(slot));
     let since_ms = &mut core.plugins[FEED].standby.unresolved_since_ms;
-    *since_ms =
-        if any(|slot| slot.resolved_ms == 0) { since_ms.or(Some(core.now.ms())) } else { None };
+    *since_ms = if any(|slot| slot.resolved_ms == 0) { since_ms.or(Some(now_ms)) } else { None };
 
     // The replicas would only repeat the issues of their primary.
     if core.is_replica() || core.is_loading() {

@@ -70,10 +70,11 @@ pub(super) fn may_log(core: &mut Core) -> bool {
 
 /// Tells all nodes whether the cluster or group is a standby. They keep that in nodes.conf.
 pub(super) fn announce(core: &mut Core, is_standby: bool) {
+    let now_ms = core.now().ms();
     if let Some(cluster) = &mut core.cluster
         && Switch::Standby.is_on(cluster) != is_standby
     {
-        Switch::Standby.set(is_standby, cluster, core.now.ms());
+        Switch::Standby.set(is_standby, cluster, now_ms);
     }
 }
 

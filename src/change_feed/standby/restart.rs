@@ -56,6 +56,7 @@ pub(super) fn update_marker(core: &mut Core) {
 
 #[inline(never)]
 fn write_marker(core: &mut Core) {
+    let now_ms = core.now().ms();
     let Some(path) = marker_path(core) else { return };
     let awaits_first_sync = core.is_replica() && !core.log.has_backlog();
     if core.lacks_data() || awaits_first_sync {
@@ -65,12 +66,12 @@ fn write_marker(core: &mut Core) {
     let marker = &mut core.plugins[FEED].standby.marker;
     if let Some(existing) = marker.path.take() {
         remove_marker_file(&existing);
-    } else if core.now.ms() >= marker.retry_at_ms {
+    } else if now_ms >= marker.retry_at_ms {
         match create_marker_file(&path) {
             Ok(()) => marker.path = Some(path),
             Err(error) => {
                 log::warn!("This standby may accept writes after a restart. {error}");
-                marker.retry_at_ms = core.now.ms() + RETRY_MS;
+                marker.retry_at_ms = now_ms + RETRY_MS;
             }
         }
     }
@@ -115,5 +116,5 @@ fn restore_roles(core: &mut Core, was_standby: bool) {
 
     core.replication.request_acks();
     ownership::announce(core, true);
-    core.tasks.push(Task::UnblockWriters);
+    core.defer(Task::UnblockWriters);
 }

@@ -111,8 +111,7 @@ fn a_push_does_not_visit_all_blocked_clients() {
     for (n, &id) in ids.iter().enumerate() {
         node.send(pusher, &format!("RPUSH k {n}"));
         assert_eq!(node.read(id), format!("*2 $1 k ${} {n}", n.to_string().len()));
-        assert_eq!(node.core.tasks.len(), 1);
-        assert!(matches!(node.core.tasks.pop(), Some(Task::Unblocked(served)) if served == id));
+        assert!(matches!(node.core.take_tasks()[..], [Task::Unblocked(served)] if served == id));
     }
     assert_eq!(node.core.keyspace.effects.waiting.keys(), (0, 0));
     assert_eq!(node.calls(b"blpop"), (CLIENTS as u64, 0, 0));

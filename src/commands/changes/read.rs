@@ -125,7 +125,7 @@ fn changes_items(ctx: &mut Context<'_>) -> Result<(), Error> {
     for (name, code) in libraries::texts_of(&ctx.core.scripts) {
         add(FeedItemKind::Function, &name, &code);
     }
-    for definition in ctx.core.indexes.iter().flat_map(|index| index.definitions()) {
+    for definition in ctx.core.indexes().iter().flat_map(|index| index.definitions()) {
         add(FeedItemKind::Index, &definition.name, &definition.text);
     }
 

@@ -220,7 +220,7 @@ impl<'a> Test<'a> {
 
     /// Whether the client has this property. The caller applies `NOT-`.
     fn holds(&self, core: &Core, client: &Client) -> bool {
-        let seconds_since = |since_ms: u64| core.now.ms().saturating_sub(since_ms) / 1000;
+        let seconds_since = |since_ms: u64| core.now().ms().saturating_sub(since_ms) / 1000;
         let has_all =
             |own: &str, wanted: &[u8]| wanted.iter().all(|letter| own.as_bytes().contains(letter));
         match *self {

@@ -287,7 +287,7 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.ok();
     }
     let client = (!in_exec).then_some(ctx.client.id);
-    ctx.core.tasks.push(Task::SaveClusterConfig { client });
+    ctx.core.defer(Task::SaveClusterConfig { client });
     Ok(())
 }
 

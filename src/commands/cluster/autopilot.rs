@@ -90,7 +90,7 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
     match &ctx.args.at(FIRST).to_ascii_uppercase()[..] {
         b"STATUS" => status(ctx),
         b"TIMELINE" => {
-            let autopilot = ctx.core.autopilot.as_deref().ok_or(Error::ClusterDisabled)?;
+            let autopilot = ctx.core.autopilot().ok_or(Error::ClusterDisabled)?;
             let reply = &mut ctx.client.reply;
             reply.array(autopilot.events().len());
             for event in autopilot.events() {
@@ -238,8 +238,7 @@ fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error>
         Err(Error::err("This node is not in a cluster with slots"))
     } else if let Some(id) = autopilot::foreign_primary(cluster) {
         Err(Error::err(format_args!("The primary {id} runs Redis or Valkey")))
-    } else if ctx.core.autopilot.as_ref().is_some_and(|autopilot| autopilot.is_paused())
-        && !works_in_pause
+    } else if ctx.core.autopilot().is_some_and(|autopilot| autopilot.is_paused()) && !works_in_pause
     {
         Err(Error::err("The autopilot is paused. Send CLUSTER AUTOPILOT RESUME first"))
     } else {

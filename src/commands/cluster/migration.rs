@@ -142,7 +142,7 @@ pub fn cluster_getslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
     let core = &*ctx.core;
     let now_ms = ctx.now_ms();
     let reply = &mut ctx.client.reply;
-    let skew = core.now.skew();
+    let skew = core.now().skew();
 
     reply.array(core.migration.slots.jobs().count());
     for job @ MigrationJob { summary, .. } in core.migration.slots.jobs() {

@@ -88,7 +88,7 @@ pub(super) fn report(core: &Core) -> String {
     let mut report = String::new();
     let mut advice = Vec::new();
     for (index, series) in core.stats.latency.iter().enumerate() {
-        let seen = series.analyze(core.now.unix_s());
+        let seen = series.analyze(core.now().unix_s());
         if index == 0 {
             report.push_str(INTRODUCTION);
         }
@@ -174,9 +174,9 @@ mod tests {
     #[test]
     fn each_event_is_listed_and_each_advice_appears_once() {
         let mut core = core("10");
-        core.stats.latency_event(&core.config, core.now, "command", 20);
-        core.stats.latency_event(&core.config, core.now, "expire-cycle", 30);
-        core.stats.latency_event(&core.config, core.now, "command", 9);
+        core.stats.latency_event(&core.config, core.now(), "command", 20);
+        core.stats.latency_event(&core.config, core.now(), "expire-cycle", 30);
+        core.stats.latency_event(&core.config, core.now(), "command", 9);
         let text = report(&core);
         assert!(text.starts_with(INTRODUCTION), "{text}");
         assert!(text.contains(

@@ -167,14 +167,6 @@ impl Core {
         }
     }
 
-    /// Sends a notice about cursors to all primaries, including this node.
-    pub fn send_cursor_notice(&mut self, notice: cluster::CursorNotice) {
-        self.on_cursor_notice(&notice);
-        if let Some(cluster) = &mut self.cluster {
-            cluster.messenger().send_cursor_notice(notice);
-        }
-    }
-
     /// Renews and frees the cursors that this node keeps for a coordinator.
     pub fn on_cursor_notice(&mut self, notice: &cluster::CursorNotice) {
         for index in self.indexes.iter_mut() {

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use base::io::clock;
 use base::slots::Slot;
-use cluster::autopilot::{self, Autopilot, AutopilotActivity, AutopilotStatus};
+use cluster::autopilot::{self, Autopilot, AutopilotAction, AutopilotActivity, AutopilotStatus};
 use cluster::sentinel::SentinelView;
 use cluster::{
     ClientEndpoints, Cluster, ClusterSettings, Deployment, EndpointType, Env, KeyNames,
@@ -247,6 +247,19 @@ impl Core {
         let result = operation(autopilot, cluster, env);
         autopilot.take_notices(cluster, env);
         Some(result)
+    }
+
+    /// Takes the actions that the autopilot wants the event loop to perform.
+    #[inline]
+    pub fn take_autopilot_actions(&mut self) -> Vec<AutopilotAction> {
+        self.autopilot.as_mut().map(|autopilot| autopilot.take_actions()).unwrap_or_default()
+    }
+
+    /// Makes the autopilot collect the overview that the dashboard shows.
+    pub fn request_autopilot_overview(&mut self) {
+        if let Some(autopilot) = &mut self.autopilot {
+            autopilot.request_overview();
+        }
     }
 
     /// Passes the cluster's pending events (*notices*) to the autopilot.

@@ -10,15 +10,20 @@ use std::io;
 
 use base::io::clock;
 use base::io::net::Waker;
+use base::io::reclaimer::Reclaimer;
 use clients::Clients;
 use cluster::{
     DiskHealth, HealthFacts, LogProgress, NodeFlags, NodeId, StallReason, WriteProgress,
 };
 use config::AppendFsync;
+use config::Config;
 use persistence::aof::AofStatus;
+use persistence::aof::backup::Backup;
+use persistence::aof::{Aof, AofEnv};
 use persistence::durability::{
     AofProgress, CoveredFile, Durability, DurabilityMarker, LoadedFrom, Quorum,
 };
+use persistence::snapshot::section::Sections;
 
 use super::Core;
 
@@ -36,6 +41,43 @@ macro_rules! quorum {
 }
 
 impl Core {
+    /// Calls a method of the [`Backup`] that may delete its files.
+    pub fn with_backup<R>(
+        &mut self,
+        call: impl FnOnce(&mut Backup, &Config, &Reclaimer) -> R,
+    ) -> R {
+        call(&mut self.aof.backup, &self.config, &self.reclaimer)
+    }
+
+    /// Calls a method of [`Aof`] that needs an [`AofEnv`]. Afterwards it updates the durability
+    /// settings, because such a method may change whether replies wait for the AOF.
+    pub fn with_aof<R>(
+        &mut self,
+        waker: &Waker,
+        call: impl FnOnce(&mut Aof, &mut AofEnv<'_>) -> R,
+    ) -> R {
+        let replication = &self.replication;
+        let mut env = AofEnv {
+            history: replication.has_history(&self.log).then_some(&replication.history().id),
+            stream_db: replication.stream_db(),
+            config: &self.config,
+            log: &mut self.log,
+            keyspace: &mut self.keyspace,
+            scripts: &mut self.scripts,
+            sections: Sections([&mut self.indexes, &mut self.plugins]),
+            snapshots: &mut self.snapshots,
+            cluster: self.cluster.as_deref_mut(),
+            reclaimer: &self.reclaimer,
+            waker,
+            now: self.now,
+            flush_sleep_us: self.debug.aof_flush_sleep_us,
+        };
+
+        let result = call(&mut self.aof, &mut env);
+        self.configure_durability();
+        result
+    }
+
     /// Returns a view that says how many replicas a write needs, and whether they are available.
     pub fn quorum(&self) -> Quorum<'_> {
         quorum!(self)

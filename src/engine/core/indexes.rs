@@ -25,7 +25,7 @@ use storage::keyspace::journal::KeyChanges;
 use storage::rdb::reader::RdbItem;
 use storage::rdb::writer::FileExtras;
 
-use super::Core;
+use super::{Core, ModuleCore};
 
 /// All indexes of one module on one node, together with the queries that run on them.
 pub trait DerivedIndex: Any + Send {
@@ -132,7 +132,7 @@ pub struct Definition {
 /// The part of a module's `IndexHooks` that concerns the state of its indexes.
 pub(crate) struct IndexKind {
     pub create: fn() -> Box<dyn DerivedIndex>,
-    pub follow_shared_items: fn(&mut Core),
+    pub follow_shared_items: fn(&mut ModuleCore),
 }
 
 static KINDS: OnceLock<Vec<IndexKind>> = OnceLock::new();
@@ -150,8 +150,33 @@ fn kinds() -> &'static [IndexKind] {
 pub(crate) fn follow_shared_items(core: &mut Core) {
     if core.cluster.is_some() {
         for kind in kinds() {
-            (kind.follow_shared_items)(core);
+            (kind.follow_shared_items)(ModuleCore::of_mut(core));
         }
+    }
+}
+
+impl Core {
+    /// Passes the keys that have changed to the indexes, without announcing them to clients.
+    pub fn follow_journal(&mut self) {
+        self.indexes.follow(&mut self.keyspace, &self.config);
+    }
+
+    /// Makes all indexes read all keys again.
+    pub fn restart_backfills(&mut self) {
+        for index in self.indexes.iter_mut() {
+            index.restart_backfill();
+        }
+    }
+
+    pub fn run_index_cron(&mut self) {
+        for index in self.indexes.iter_mut() {
+            index.cron(self.now.ms());
+        }
+    }
+
+    /// Continues to measure the memory of keys, which includes their share of the indexes.
+    pub fn step_key_measurements(&mut self) {
+        self.stats.step_measurements(&self.keyspace, &|db, key| self.indexes.bytes_of_key(db, key));
     }
 }
 
@@ -199,6 +224,11 @@ impl DerivedIndexes {
     /// Whether no module has a definition.
     pub fn is_empty(&self) -> bool {
         self.iter().all(DerivedIndex::is_empty)
+    }
+
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.all.iter().all(|index| index.is_idle())
     }
 
     #[inline]

@@ -35,6 +35,14 @@ impl Core {
         hz
     }
 
+    /// Records the expiries of the members that SPOP has replied with, in that order, in case its
+    /// script is rolled back.
+    pub fn note_popped_expiries(&mut self, expiries: Vec<Option<i64>>) {
+        if let Some(recorded) = &mut self.popped_expiries {
+            recorded.extend(expiries);
+        }
+    }
+
     /// Applies the configuration to the keyspace. Call this at the start and after each CONFIG SET.
     pub fn configure_keyspace(&mut self) {
         self.notify_plugins(EngineEvent::Configured);

@@ -1,5 +1,7 @@
 //! The stages of a shutdown. `event_loop/shutdown.rs` moves the node through them.
 
+use super::Core;
+
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShutdownOptions {
@@ -59,19 +61,40 @@ impl Lifecycle {
     pub fn is_shutting_down(&self) -> bool {
         !matches!(self, Lifecycle::Running | Lifecycle::ShutdownScheduled(_))
     }
+}
+
+impl Core {
+    #[inline]
+    pub fn lifecycle(&self) -> &Lifecycle {
+        &self.lifecycle
+    }
+
+    pub fn set_lifecycle(&mut self, next: Lifecycle) {
+        assert!(self.lifecycle.is_serving() || !next.is_serving(), "an exit cannot be cancelled");
+        self.lifecycle = next;
+    }
 
     /// Schedules a shutdown, unless one has begun.
     pub fn schedule_shutdown(&mut self, options: ShutdownOptions) {
-        if !self.is_shutting_down() {
-            *self = Lifecycle::ShutdownScheduled(options);
+        if !self.lifecycle.is_shutting_down() {
+            self.lifecycle = Lifecycle::ShutdownScheduled(options);
         }
     }
 
     /// Removes a scheduled shutdown and returns its options.
     #[inline]
-    pub fn take_scheduled(&mut self) -> Option<ShutdownOptions> {
-        let Lifecycle::ShutdownScheduled(options) = *self else { return None };
-        *self = Lifecycle::Running;
+    pub fn take_scheduled_shutdown(&mut self) -> Option<ShutdownOptions> {
+        let Lifecycle::ShutdownScheduled(options) = self.lifecycle else { return None };
+        self.lifecycle = Lifecycle::Running;
         Some(options)
+    }
+
+    /// Remembers a shutdown that must wait until the first AOF rewrite has ended.
+    pub fn postpone_shutdown(&mut self, options: ShutdownOptions) {
+        self.postponed_shutdown = Some(options);
+    }
+
+    pub fn take_postponed_shutdown(&mut self) -> Option<ShutdownOptions> {
+        self.postponed_shutdown.take()
     }
 }

@@ -24,6 +24,7 @@ mod keyspace;
 pub mod lifecycle;
 mod memory;
 mod migration;
+mod module_core;
 pub mod plugin;
 mod propagation;
 pub mod recovery;
@@ -34,13 +35,15 @@ pub mod tasks;
 pub mod unit;
 pub mod value_limits;
 
+use std::io;
+
 use ::clients::Clients;
 use ::clients::memory::Memory;
 use ::clients::observe::Stats;
 pub use base::CommandId;
 use base::io::clock::LapClock;
 pub use base::io::clock::Now;
-use base::io::net::Connector;
+use base::io::net::{Connector, Registry, Waker};
 use base::io::reclaimer::Reclaimer;
 use base::io::tls::Certificates;
 use base::rng::{self, Rng};
@@ -49,6 +52,8 @@ use cluster::autopilot::Autopilot;
 use config::Config;
 use config::acl::Acl;
 pub use lifecycle::{Lifecycle, ShutdownOptions};
+pub(crate) use module_core::CoreView;
+pub use module_core::{ModuleCore, ModuleParts};
 use persistence::aof::Aof;
 use persistence::durability::{Durability, DurabilityMarker};
 use persistence::migration::Migration;
@@ -63,6 +68,7 @@ pub use tasks::Task;
 pub use unit::{Actor, Unit};
 
 use self::audit_limits::AuditLog;
+use self::cluster_settings::Ports;
 use self::health::Health;
 use self::indexes::DerivedIndexes;
 use self::plugin::{Plugin, Plugins};
@@ -71,12 +77,13 @@ use self::suspended::{Gathered, PausedCommands};
 
 /// The state of one node.
 ///
-/// The public fields are those that handlers and the event loop must borrow separately, such as the
-/// keyspace and the configuration.
+/// The public fields are subsystems that guard their own state, and that handlers must borrow
+/// separately, such as the keyspace and the clients. The state of the node itself, such as its
+/// time, its ports and its lifecycle, changes only through methods. Modules get a [`ModuleCore`].
 pub struct Core {
     // ---- configuration and identity
     pub config: Config,
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     pub debug: debug::DebugSettings,
     pub acl: Acl,
 
@@ -84,7 +91,7 @@ pub struct Core {
     pub keyspace: Keyspace,
     active_expiry: ActiveExpiry,
     pub scripts: Scripts,
-    pub indexes: DerivedIndexes,
+    pub(crate) indexes: DerivedIndexes,
     pub snapshots: Snapshots,
     pub aof: Aof,
     /// Holds replies until the changes that they reveal are committed.
@@ -98,7 +105,7 @@ pub struct Core {
     /// The state of the subsystems above the engine.
     pub plugins: Plugins,
     /// Frees values and files in the background.
-    pub reclaimer: Reclaimer,
+    pub(crate) reclaimer: Reclaimer,
     pub memory: Memory,
 
     // ---- clients
@@ -112,41 +119,37 @@ pub struct Core {
     /// The cluster, or the failover group. Keys have slots only with `config.cluster_enabled`.
     pub cluster: Option<Box<Cluster>>,
     /// Forms, balances and repairs the cluster. Exists together with `cluster`.
-    pub autopilot: Option<Box<Autopilot>>,
+    pub(crate) autopilot: Option<Box<Autopilot>>,
     /// What the clients of a failover group have last been told about it.
     group: group::Group,
     /// The ports that the node listens on.
-    pub ports: cluster_settings::Ports,
+    pub(crate) ports: Ports,
     /// Opens connections to other nodes.
-    pub connector: Connector,
+    pub(crate) connector: Connector,
     /// The TLS configuration for new connections.
-    pub certificates: Certificates,
+    pub(crate) certificates: Certificates,
     /// Atomic slot migrations, and the connections of MIGRATE.
     pub migration: Migration,
     /// Forwards the requests on the standalone port that other nodes must serve.
     pub proxy: Proxy,
 
     // ---- the event loop: time, and tasks for the node
-    /// The cached current time. It is refreshed once per event-loop iteration and after long units.
-    /// Commands use the time of their [`Unit`] instead.
-    pub now: Now,
-    /// Measures the duration of each command. Code that does other work between two commands must
-    /// call `laps.pause()`, so that this work does not count as part of the next command.
-    pub laps: LapClock,
+    pub(crate) now: Now,
+    /// Measures the duration of each command.
+    pub(crate) laps: LapClock,
     /// Random numbers for sampling. Not cryptographically secure.
     pub rng: Rng,
     /// `Some` during an SPOP that may be rolled back (`dispatch/scripts/undo.rs`). If the set has
     /// expiries, the handler adds that of each member, in the order of its reply.
-    pub popped_expiries: Option<Vec<Option<i64>>>,
+    pub(crate) popped_expiries: Option<Vec<Option<i64>>>,
     /// Why the command that has just run for the source of a standby has failed.
     pub(crate) apply_failure: Option<String>,
     /// Work that handlers have deferred to the event loop.
-    pub tasks: Vec<Task>,
-    /// The running request, for the crash report.
-    pub running: unit::RunningRequest,
-    pub lifecycle: Lifecycle,
+    pub(crate) tasks: Vec<Task>,
+    pub(crate) running: unit::RunningRequest,
+    pub(crate) lifecycle: Lifecycle,
     /// The shutdown of a signal that is repeated when the first AOF rewrite has ended.
-    pub postponed_shutdown: Option<ShutdownOptions>,
+    postponed_shutdown: Option<ShutdownOptions>,
 
     // ---- statistics
     /// Counters, the slow log, latencies and system metrics.
@@ -216,7 +219,7 @@ impl Core {
             cluster: None,
             autopilot: None,
             group: group::Group::default(),
-            ports: cluster_settings::Ports::default(),
+            ports: Ports::default(),
             clients,
             stats: Stats::new(identity.command_names.len()),
             health: Health::default(),
@@ -257,6 +260,92 @@ impl Core {
         core.configure_keyspace();
         core.set_now(now);
         core
+    }
+
+    /// Connects a new node to its event loop, and starts the thread that frees memory.
+    pub fn attach(
+        &mut self,
+        registry: Registry,
+        waker: Waker,
+        executable: String,
+    ) -> io::Result<()> {
+        self.identity.executable = executable;
+        self.connector = Connector::new(registry, waker.clone());
+        self.snapshots.set_waker(waker);
+        self.reclaimer = Reclaimer::start(self.config.bio_cpulist.clone())?;
+        Ok(())
+    }
+
+    /// Records the Sentinel ports and the standalone ports, each as plaintext and TLS.
+    pub fn set_special_ports(&mut self, sentinel: [u16; 2], standalone: [u16; 2]) {
+        self.ports = Ports { sentinel, standalone, ..self.ports };
+    }
+
+    /// Records the regular client ports, and all addresses for INFO.
+    pub fn set_listeners(&mut self, client: u16, tls: u16, listeners: Vec<Listening>) {
+        self.ports = Ports { client, tls, ..self.ports };
+        self.identity.listeners = listeners;
+        if self.ports.has_standalone() {
+            self.clients.use_cluster_wide_ids(&mut self.rng);
+        }
+    }
+
+    /// Reads the TLS files that the configuration names. New connections use them.
+    pub fn load_certificates(&mut self) -> Result<(), String> {
+        self.certificates.configure(&self.config.tls_settings())
+    }
+
+    /// Reloads the TLS files if they have changed. Call this once per second.
+    pub fn renew_certificates(&mut self) {
+        self.certificates.renew(&self.config.tls_settings(), self.config.tls_auto_reload_interval);
+    }
+
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    pub fn certificates(&self) -> &Certificates {
+        &self.certificates
+    }
+
+    pub fn reclaimer(&self) -> &Reclaimer {
+        &self.reclaimer
+    }
+
+    #[inline]
+    pub fn indexes(&self) -> &DerivedIndexes {
+        &self.indexes
+    }
+
+    pub fn autopilot(&self) -> Option<&Autopilot> {
+        self.autopilot.as_deref()
+    }
+
+    /// The request that is running, for the crash report.
+    pub fn running_request(&self) -> &unit::RunningRequest {
+        &self.running
+    }
+
+    /// The cached current time. It is refreshed once per event-loop iteration and after long units.
+    /// Commands use the time of their [`Unit`] instead.
+    #[inline]
+    pub fn now(&self) -> Now {
+        self.now
+    }
+
+    /// Call this when doing other work between two commands, so that it does not count toward the
+    /// duration of the next command.
+    #[inline]
+    pub fn pause_command_timer(&mut self) {
+        self.laps.pause();
     }
 
     /// Sets the time for lookups, and for units that start later.

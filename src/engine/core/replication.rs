@@ -4,10 +4,12 @@
 //! nodes of a shard (its *members*) commit writes by quorum and elect their primary. The *gates*
 //! are the checks that precede a command (`dispatch/gates.rs`).
 
+use base::io::net::Waker;
 use base::resp::{Error, write_command};
 use clients::client::{Acks, Client, ClientFlags};
 use config::ReplicaOf;
-use persistence::replication::NewRole;
+use persistence::replication::{NewRole, Replication, ReplicationAction, ReplicationEnv};
+use persistence::snapshot::section::Sections;
 use storage::keyspace::ExpireMode;
 use storage::log::{LogConsumer, LogPosition};
 
@@ -16,6 +18,39 @@ use super::plugin::EngineEvent;
 use super::{Core, Task, propagation};
 
 impl Core {
+    /// Calls a method of [`Replication`]. Also returns the actions that it has requested, which the
+    /// event loop must perform.
+    pub fn with_replication<R>(
+        &mut self,
+        waker: &Waker,
+        call: impl FnOnce(&mut Replication, &mut ReplicationEnv<'_>) -> R,
+    ) -> (R, Vec<ReplicationAction>) {
+        let mut env = ReplicationEnv {
+            aof_kept: self.confirmable_offset(),
+            config: &self.config,
+            now: self.now,
+            log: &mut self.log,
+            keyspace: &mut self.keyspace,
+            scripts: &mut self.scripts,
+            sections: Sections([&mut self.indexes, &mut self.plugins]),
+            snapshots: &mut self.snapshots,
+            cluster: self.cluster.as_deref_mut(),
+            stats: &mut self.stats,
+            pause: self.clients.pause(),
+            aof_synced: self.aof.synced_offset(),
+            port: self.ports.client,
+            tls_port: self.ports.tls,
+            connector: &self.connector,
+            tls: self.certificates.for_primary(),
+            reclaimer: &self.reclaimer,
+            waker,
+            actions: Vec::new(),
+        };
+
+        let result = call(&mut self.replication, &mut env);
+        (result, env.actions)
+    }
+
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.replication.is_replica()

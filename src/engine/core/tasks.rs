@@ -7,9 +7,9 @@ use clients::ClientId;
 use config::ConfigChange;
 use persistence::replication::PsyncRequest;
 
-use super::ShutdownOptions;
+use super::{Core, ShutdownOptions};
 
-/// One piece of deferred work, queued in `Core::tasks`.
+/// One piece of deferred work, queued by [`Core::defer`].
 #[derive(Debug)]
 pub enum Task {
     /// Closes a client immediately. Replies that were not sent yet are lost.
@@ -96,4 +96,21 @@ pub struct Reload {
     pub noflush: bool,
     /// Whether the existing file is loaded, without saving first.
     pub nosave: bool,
+}
+
+impl Core {
+    /// Queues a task, which the event loop runs right after the current request.
+    pub fn defer(&mut self, task: Task) {
+        self.tasks.push(task);
+    }
+
+    #[inline]
+    pub fn has_tasks(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    /// Takes the queued tasks, oldest first.
+    pub fn take_tasks(&mut self) -> Vec<Task> {
+        std::mem::take(&mut self.tasks)
+    }
 }

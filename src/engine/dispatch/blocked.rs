@@ -52,9 +52,9 @@ use super::proxy::{Refused, pass_on};
 use super::registry::{Registered, Table};
 use super::{Context, measure, sharing};
 use crate::core::group::client_transport;
-use crate::core::{Actor, Core, Task, Unit};
+use crate::core::{Actor, Core, CoreView, Task, Unit};
 
-impl Context<'_> {
+impl<C: CoreView> Context<'_, C> {
     /// Parses a timeout in seconds, which may have a fraction. Zero means no timeout.
     pub fn parse_timeout_s(&self, arg: &[u8]) -> Result<Deadline, Error> {
         parse_timeout_s(arg, self.now_ms())
@@ -71,12 +71,6 @@ impl Context<'_> {
         self.is_alone()
     }
 
-    /// Blocks the command until one of the keys at the argument indexes `keys` is ready. The
-    /// handler must not have replied yet, and must return after this call.
-    pub fn block_on(&mut self, keys: Range<usize>, wait_for: WaitFor, deadline: Deadline) {
-        self.block_as(self.args.to_owned(), keys, wait_for, deadline);
-    }
-
     /// Like [`Context::block_on`], but the command runs again with `args`. XREAD replaces `$` with
     /// the ID of the last entry.
     pub fn block_as(
@@ -88,7 +82,7 @@ impl Context<'_> {
     ) {
         debug_assert!(self.may_block() && self.client.blocked.is_none());
         let names = self.args.iter_from(keys.start).take(keys.len());
-        self.core.keyspace.effects.waiting.wait(
+        self.core.whole_mut().keyspace.effects.waiting.wait(
             waiter(self.client),
             self.client.db,
             names,
@@ -105,18 +99,6 @@ impl Context<'_> {
         }
     }
 
-    /// Blocks WAIT or WAITAOF until a write has enough acknowledgements.
-    pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
-        self.block_on_shard(Awaited::Acks(acks), deadline);
-    }
-
-    /// Blocks the command on other nodes. [`serve_acks`] unblocks it.
-    pub fn block_on_shard(&mut self, awaited: Awaited, deadline: Deadline) {
-        self.core.replication.add_ack_waiter(self.client.id);
-        self.core.replication.request_acks();
-        self.keep(self.args.to_owned(), deadline, awaited);
-    }
-
     /// Blocks the client and stores the command, so that it can be resumed with `args`.
     pub fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
         let kept = BlockedCommand {
@@ -127,7 +109,28 @@ impl Context<'_> {
             nanos: 0,
             awaited,
         };
-        self.core.clients.set_blocked(self.client, Some(Blocked::Waits(Box::new(kept))));
+        let clients = &mut self.core.whole_mut().clients;
+        clients.set_blocked(self.client, Some(Blocked::Waits(Box::new(kept))));
+    }
+}
+
+impl Context<'_> {
+    /// Blocks the command until one of the keys at the argument indexes `keys` is ready. The
+    /// handler must not have replied yet, and must return after this call.
+    pub fn block_on(&mut self, keys: Range<usize>, wait_for: WaitFor, deadline: Deadline) {
+        self.block_as(self.args.to_owned(), keys, wait_for, deadline);
+    }
+
+    /// Blocks WAIT or WAITAOF until a write has enough acknowledgements.
+    pub fn block_on_acks(&mut self, acks: Acks, deadline: Deadline) {
+        self.block_on_shard(Awaited::Acks(acks), deadline);
+    }
+
+    /// Blocks the command on other nodes. [`serve_acks`] unblocks it.
+    pub fn block_on_shard(&mut self, awaited: Awaited, deadline: Deadline) {
+        self.core.replication.add_ack_waiter(self.client.id);
+        self.core.replication.request_acks();
+        self.keep(self.args.to_owned(), deadline, awaited);
     }
 }
 

@@ -14,11 +14,15 @@ use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::proxy::Policy;
 use super::scripts::undo::Footprint;
+use crate::core::ModuleCore;
 use crate::dispatch::linked_keys::{FindLinks, FindStoredLinks};
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
 /// returns an error, this error is the whole reply.
 pub type Handler = fn(&mut Context<'_>) -> Result<(), Error>;
+
+/// Like [`Handler`], for a command of a module.
+pub type ModuleHandler = fn(&mut Context<'_, ModuleCore>) -> Result<(), Error>;
 
 /// Finds keys that the key specs cannot describe. The arguments may be invalid, which the handler
 /// reports later.
@@ -351,6 +355,8 @@ pub struct Command {
     /// If negative, the minimum number.
     pub arity: i32,
     pub handler: Handler,
+    /// For a command of a module: the function that `handler` calls.
+    module_handler: Option<ModuleHandler>,
     /// The properties that the gates check.
     pub flags: Flags,
     /// The categories that the flags do not imply. `acl_categories` returns all categories.
@@ -407,6 +413,7 @@ impl Command {
             full_name,
             arity,
             handler,
+            module_handler: None,
             flags: Flags::empty(),
             declared_categories: Categories::empty(),
             keys: &[],
@@ -431,6 +438,16 @@ impl Command {
             audit: None,
             subcommands: &[],
         }
+    }
+
+    /// Creates a command of a module, whose handler sees only a part of the node.
+    pub const fn of_module(full_name: &'static str, arity: i32, handler: ModuleHandler) -> Self {
+        let mut command = Command::new(full_name, arity, |ctx| {
+            let handler = ctx.command.module_handler.expect("`of_module` has set it");
+            handler(&mut ctx.viewed(ModuleCore::of_mut))
+        });
+        command.module_handler = Some(handler);
+        command
     }
 
     /// Creates a command that can only be called with a subcommand.

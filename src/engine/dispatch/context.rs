@@ -10,13 +10,16 @@ use storage::keyspace::Key;
 
 use super::command::Command;
 use super::registry::Table;
-use crate::core::{Actor, CommandId, Core, Unit};
+use crate::core::{Actor, CommandId, Core, CoreView, Unit};
 
 /// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
 /// and the reply separately.
-pub struct Context<'a> {
+///
+/// `C` is the handler's view of the node: [`Core`] for a built-in command, and
+/// [`ModuleCore`](crate::core::ModuleCore) for a command of a module.
+pub struct Context<'a, C = Core> {
     /// The node's state, without the running client.
-    pub core: &'a mut Core,
+    pub core: &'a mut C,
     /// The client. Replies are written to `client.reply`.
     pub client: &'a mut Client,
     pub unit: &'a mut Unit,
@@ -32,10 +35,25 @@ pub struct Context<'a> {
     pub(super) prepared_key: Option<&'a (usize, Key<'a>)>,
 }
 
-impl<'a> Context<'a> {
+impl<'a, C: CoreView> Context<'a, C> {
+    /// Returns the same context with another view of the node.
+    pub(crate) fn viewed<V>(&mut self, view: fn(&mut Core) -> &mut V) -> Context<'_, V> {
+        Context {
+            core: view(self.core.whole_mut()),
+            client: self.client,
+            unit: self.unit,
+            args: self.args,
+            command: self.command,
+            command_id: self.command_id,
+            table: self.table,
+            event_loop: None,
+            prepared_key: self.prepared_key,
+        }
+    }
+
     /// Returns a context in which the request has other arguments. These are the ones that are
     /// kept if the command blocks, and that shards receive. It must not be used to run a script.
-    pub fn with_args<'b>(&'b mut self, args: Args<'b>) -> Context<'b> {
+    pub fn with_args<'b>(&'b mut self, args: Args<'b>) -> Context<'b, C> {
         Context {
             core: self.core,
             client: self.client,
@@ -61,14 +79,39 @@ impl<'a> Context<'a> {
 
     #[inline(never)]
     fn hash_key(&self, index: usize) -> Key<'a> {
-        self.core.keyspace.key(self.args.at(index))
+        self.core.whole().keyspace.key(self.args.at(index))
     }
 
     /// The slot of a key in the selected database.
     pub fn slot_of(&self, key: &Key<'_>) -> Slot {
-        self.core.keyspace.slot_of(self.client.db, key)
+        self.core.whole().keyspace.slot_of(self.client.db, key)
     }
 
+    /// Returns a cursor that parses the arguments from `first` on.
+    pub fn cursor(&self, first: usize) -> Cursor<'a> {
+        Cursor::new(self.args, first)
+    }
+
+    /// Returns the unit's wall-clock time, for expiry and for timestamps that clients see.
+    #[inline]
+    pub fn unix_ms(&self) -> u64 {
+        self.unit.now.unix_ms()
+    }
+
+    /// Returns the unit's monotonic time, for timers.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.unit.now.ms()
+    }
+
+    /// Returns true if the command is a top-level client request rather than part of EXEC or a
+    /// script. Only such a command can block.
+    pub fn is_alone(&self) -> bool {
+        self.unit.actor == Actor::Client
+    }
+}
+
+impl<'a> Context<'a> {
     /// Returns the number of databases available to the client. An *unsharded* database keeps all
     /// its keys in one slot. Such databases are hidden on the regular port, where clients would
     /// compute the wrong slots for their keys.
@@ -106,29 +149,6 @@ impl<'a> Context<'a> {
         let event_loop =
             self.event_loop.as_mut().map(|event_loop| &mut **event_loop as &mut dyn EventLoop);
         (self.core, self.client, CallEnv { unit: self.unit, table: self.table, event_loop })
-    }
-
-    /// Returns a cursor that parses the arguments from `first` on.
-    pub fn cursor(&self, first: usize) -> Cursor<'a> {
-        Cursor::new(self.args, first)
-    }
-
-    /// Returns the unit's wall-clock time, for expiry and for timestamps that clients see.
-    #[inline]
-    pub fn unix_ms(&self) -> u64 {
-        self.unit.now.unix_ms()
-    }
-
-    /// Returns the unit's monotonic time, for timers.
-    #[inline]
-    pub fn now_ms(&self) -> u64 {
-        self.unit.now.ms()
-    }
-
-    /// Returns true if the command is a top-level client request rather than part of EXEC or a
-    /// script. Only such a command can block.
-    pub fn is_alone(&self) -> bool {
-        self.unit.actor == Actor::Client
     }
 
     pub fn is_in_script(&self) -> bool {

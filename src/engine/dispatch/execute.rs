@@ -425,7 +425,7 @@ fn note_divergence(core: &mut Core, client: &Client, error: &Error) {
         log::error!("This {from} shuts down, as propagation-error-behavior demands.");
         let options =
             ShutdownOptions { nosave: true, now: true, force: true, ..Default::default() };
-        core.lifecycle.schedule_shutdown(options);
+        core.schedule_shutdown(options);
     }
 }
 

@@ -8,13 +8,13 @@ use clients::Client;
 
 use super::Command;
 use super::execute::Request;
-use crate::core::Core;
+use crate::core::{Core, ModuleCore};
 
 /// The part of a module's `IndexHooks` that concerns requests.
 pub(crate) struct RequestHooks {
     /// The groups of the module's commands.
     pub groups: &'static [&'static str],
-    pub write_must_wait: fn(&Core, &Client, &Request<'_>) -> bool,
+    pub write_must_wait: fn(&ModuleCore, &Client, &Request<'_>) -> bool,
     pub adapt_request: fn(&Client, &Command, Args<'_>) -> Option<OwnedArgs>,
 }
 
@@ -32,7 +32,7 @@ fn all() -> impl Iterator<Item = &'static RequestHooks> {
 /// behind.
 #[cold]
 pub(super) fn write_must_wait(core: &Core, client: &Client, request: &Request<'_>) -> bool {
-    all().any(|hooks| (hooks.write_must_wait)(core, client, request))
+    all().any(|hooks| (hooks.write_must_wait)(ModuleCore::of(core), client, request))
 }
 
 /// Whether a command belongs to a module with a derived index. Only such commands adapt to the

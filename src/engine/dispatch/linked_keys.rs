@@ -26,7 +26,7 @@ use storage::keyspace::audit::KeyAccess;
 use storage::keyspace::{Key, Keyspace, Lookup};
 use storage::value::{Extension, Record, ValueMut, ValueRef};
 
-use crate::core::Core;
+use crate::core::{Core, ModuleCore};
 use crate::dispatch::{Command, keyspec};
 
 /// A key in the selected database that a request uses without naming it.
@@ -39,7 +39,7 @@ pub struct LinkedKey {
 
 /// One of the keys that a request names. The other arguments may be invalid.
 pub struct NamedKey<'a> {
-    pub core: &'a Core,
+    pub core: &'a ModuleCore,
     pub db: usize,
     pub key: &'a Key<'a>,
     pub args: Args<'a>,
@@ -80,7 +80,8 @@ fn collect(
         }
 
         let count_before = linked.len();
-        find_links(&NamedKey { core, db, key: &core.keyspace.key(name), args }, &mut linked);
+        let key = &core.keyspace.key(name);
+        find_links(&NamedKey { core: ModuleCore::of(core), db, key, args }, &mut linked);
         if linked.len() > count_before {
             expanded.insert(name);
         }
@@ -95,7 +96,7 @@ pub(crate) fn changed_names(linked: &[LinkedKey]) -> impl Iterator<Item = &[u8]>
 
 /// A [`FindLinks`] for a command that reads the keys that a value names.
 pub fn read(named: &NamedKey<'_>, out: &mut Vec<LinkedKey>) {
-    if let Some(value) = module_value(named.core.keyspace.peek_stored(named.db, named.key)) {
+    if let Some(value) = module_value(named.core.keyspace().peek_stored(named.db, named.key)) {
         value.links(&mut |name| out.push(LinkedKey { name: name.into(), access: KeyAccess::Read }));
     }
 }
@@ -103,7 +104,7 @@ pub fn read(named: &NamedKey<'_>, out: &mut Vec<LinkedKey>) {
 /// A [`FindLinks`] for a command that changes the keys at the other end of a value's live links. It
 /// reads the remaining ones, to find out that they are not live.
 pub fn changed(named: &NamedKey<'_>, out: &mut Vec<LinkedKey>) {
-    let keyspace = &named.core.keyspace;
+    let keyspace = named.core.keyspace();
     let Some(value) = module_value(keyspace.peek_stored(named.db, named.key)) else { return };
 
     value.links(&mut |name| {

@@ -14,12 +14,12 @@ use base::io::budget::TimeSlice;
 use clients::client::{Awaited, Deadline};
 
 use super::{Context, Table, blocked};
-use crate::core::Core;
+use crate::core::{Core, CoreView};
 
 /// The time that all paused commands share in one event-loop iteration.
 const TURN_US: u64 = 2000;
 
-impl Context<'_> {
+impl<C: CoreView> Context<'_, C> {
     /// Returns true if the command may call [`Context::pause`].
     ///
     /// A client that tracks keys may not: it could receive the invalidation of a key before the
@@ -32,8 +32,8 @@ impl Context<'_> {
     /// this call.
     pub fn pause<T: Any + Send>(&mut self, progress: Box<T>) {
         debug_assert!(self.may_pause());
-        self.core.paused.progress.insert(self.client.id, progress);
-        self.core.paused.queue.push_back(self.client.id);
+        self.core.whole_mut().paused.progress.insert(self.client.id, progress);
+        self.core.whole_mut().paused.queue.push_back(self.client.id);
         self.keep(self.args.to_owned(), Deadline::Never, Awaited::Query);
     }
 
@@ -41,13 +41,13 @@ impl Context<'_> {
     /// back from [`Context::resume`].
     pub fn remember<T: Any + Send>(&mut self, state: Box<T>) {
         debug_assert!(self.client.blocked.is_some());
-        self.core.paused.progress.insert(self.client.id, state);
+        self.core.whole_mut().paused.progress.insert(self.client.id, state);
     }
 
     /// Returns what the handler has passed to [`Context::pause`], or `None` in its first run. A
     /// handler that pauses must call this before anything that can fail.
     pub fn resume<T: Any>(&mut self) -> Option<Box<T>> {
-        let progress = self.core.paused.progress.remove(&self.client.id)?;
+        let progress = self.core.whole_mut().paused.progress.remove(&self.client.id)?;
         Some(progress.downcast().expect("a paused client runs no other command"))
     }
 }

@@ -19,7 +19,7 @@ use super::context::Context;
 use super::execute::Request;
 use super::keyspec::{KeyFlags, KeySearch, keys_of};
 use super::registry::{Registered, Table};
-use crate::core::{Actor, Core};
+use crate::core::{Actor, Core, CoreView};
 use crate::dispatch::linked_keys;
 
 const _: () = assert!(super::registry::COMMANDS_MAX <= COMMANDS_MAX);
@@ -287,6 +287,32 @@ fn refuse(
     Error::Custom(line.into())
 }
 
+impl<C: CoreView> Context<'_, C> {
+    /// Whether the user may run the command, and has `access` to all keys with a prefix.
+    pub fn may_use_prefix(&self, prefix: &[u8], access: Access) -> bool {
+        let allows = |user: &User| {
+            let dbs = Dbs::of(self.core.whole(), self.client);
+            let entry = self.table.by_id(self.command_id);
+            user.allows_with_prefix(&access_request(dbs, entry, self.args), prefix, access)
+        };
+        self.client.is(ClientFlags::UNRESTRICTED)
+            || self.core.whole().acl.get(self.client.user).is_some_and(allows)
+    }
+
+    /// Whether the user may run the command and read a key that the request does not name.
+    pub fn may_read_key(&self, key: &[u8]) -> bool {
+        let command = usize::from(self.command_id.0);
+        let allows = |user: &User| user.allows_one_key(command, self.client.db, key, Access::READ);
+        self.client.is(ClientFlags::UNRESTRICTED)
+            || self.core.whole().acl.get(self.client.user).is_some_and(allows)
+    }
+
+    /// Whether the user may run the command and read every key.
+    pub fn may_read_any_key(&self) -> bool {
+        self.may_use_prefix(b"", Access::READ)
+    }
+}
+
 impl Context<'_> {
     /// Fails unless the user may also run `args`, a request for the command that is declared as
     /// `full_name`. This is for an option that has the effect of that command.
@@ -301,29 +327,5 @@ impl Context<'_> {
             return Err(refuse(self.core, self.client, self.unit.actor, entry, args, denied));
         }
         Ok(())
-    }
-
-    /// Whether the user may run the command, and has `access` to all keys with a prefix.
-    pub fn may_use_prefix(&self, prefix: &[u8], access: Access) -> bool {
-        let allows = |user: &User| {
-            let dbs = Dbs::of(self.core, self.client);
-            let entry = self.table.by_id(self.command_id);
-            user.allows_with_prefix(&access_request(dbs, entry, self.args), prefix, access)
-        };
-        self.client.is(ClientFlags::UNRESTRICTED)
-            || self.core.acl.get(self.client.user).is_some_and(allows)
-    }
-
-    /// Whether the user may run the command and read a key that the request does not name.
-    pub fn may_read_key(&self, key: &[u8]) -> bool {
-        let command = usize::from(self.command_id.0);
-        let allows = |user: &User| user.allows_one_key(command, self.client.db, key, Access::READ);
-        self.client.is(ClientFlags::UNRESTRICTED)
-            || self.core.acl.get(self.client.user).is_some_and(allows)
-    }
-
-    /// Whether the user may run the command and read every key.
-    pub fn may_read_any_key(&self) -> bool {
-        self.may_use_prefix(b"", Access::READ)
     }
 }

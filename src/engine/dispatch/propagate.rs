@@ -14,15 +14,15 @@ use super::command::{Flags, Group};
 use super::execute::Request;
 use super::registry::Registered;
 use super::{Context, keyspec};
-use crate::core::{Actor, Core, Unit};
+use crate::core::{Actor, Core, CoreView, Unit};
 use crate::dispatch::linked_keys;
 
-impl Context<'_> {
+impl<C: CoreView> Context<'_, C> {
     /// Returns true if changes are being logged for replicas or the AOF. If not, a handler can skip
     /// preparing arguments for the methods below.
     #[inline]
     pub fn propagates(&self) -> bool {
-        self.core.log.is_wanted()
+        self.core.whole().log.is_wanted()
     }
 
     /// Propagates another command instead of the running one. `args` starts with its name. Each
@@ -30,9 +30,10 @@ impl Context<'_> {
     pub fn propagate(&mut self, args: &[&[u8]]) {
         self.unit.replaced = true;
         if self.propagates() {
-            self.core.propagate_deletions();
+            let core = self.core.whole_mut();
+            core.propagate_deletions();
             let args = args.iter().copied();
-            self.core.log.push_to(self.unit.targets, self.client.db, args, self.args.blobs());
+            core.log.push_to(self.unit.targets, self.client.db, args, self.args.blobs());
         }
     }
 
@@ -55,7 +56,9 @@ impl Context<'_> {
     pub fn propagate_anyway(&mut self) {
         self.propagate_with(&[]);
     }
+}
 
+impl Context<'_> {
     /// Propagates the arguments from `first` on as a command that only replicas get.
     pub fn propagate_to_replicas(&mut self, first: usize) {
         let targets = self.unit.targets & Targets::REPLICAS;

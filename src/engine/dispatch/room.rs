@@ -13,13 +13,13 @@
 use base::resp::Error;
 
 use super::context::Context;
-use crate::core::Actor;
 use crate::core::unit::ScriptLimits;
+use crate::core::{Actor, CoreView};
 
 /// A command may always add this much, so that ordinary writes need no check.
 const UNCHECKED_BYTES_MAX: usize = 16 * 1024;
 
-impl Context<'_> {
+impl<C: CoreView> Context<'_, C> {
     /// Returns how many bytes the command may add beyond its arguments. A replayed command has no
     /// limit, because it has already been accepted.
     pub fn room_bytes(&self) -> usize {
@@ -30,7 +30,7 @@ impl Context<'_> {
         }
 
         let has_begun = matches!(self.unit.actor, Actor::Exec | Actor::Script(_));
-        self.core.room_bytes(!has_begun).max(UNCHECKED_BYTES_MAX)
+        self.core.whole().room_bytes(!has_begun).max(UNCHECKED_BYTES_MAX)
     }
 
     /// Fails with an OOM error if `bytes` is more than [`Context::room_bytes`].

@@ -13,6 +13,8 @@
 //! 4. **Scatter-gather** ([`scatter_gather`]): a command runs on all shards, such that the replies
 //!    cover each slot exactly once.
 //!
+//! Its handlers and hooks get a [`ModuleCore`], which hides the rest of the node.
+//!
 //! The root crate calls [`register`] once, before it reads a configuration. The crates below the
 //! root learn of the modules only through that call, which hands each of them the part that it
 //! uses.
@@ -31,8 +33,13 @@ pub use self::index::{
     IndexHooks, SavedDefinition, flush_with_definitions, index_hooks, poll, sleep_limit,
 };
 use crate::core::indexes::{self, IndexKind};
-use crate::dispatch::Command;
+pub use crate::core::{ModuleCore, ModuleParts};
+pub use crate::dispatch::command::ModuleHandler as Handler;
 use crate::dispatch::index_requests::{self, RequestHooks};
+use crate::dispatch::{self, Command};
+
+/// The parameters of a module's handler.
+pub type Context<'a> = dispatch::Context<'a, ModuleCore>;
 
 /// Everything that a module adds to a node.
 pub struct Module {

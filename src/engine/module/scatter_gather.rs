@@ -21,9 +21,12 @@ use std::collections::VecDeque;
 
 use base::resp::{Args, Encoded, Error, Output, Reply};
 use bytes::Bytes;
+use cluster::NodeIndex;
 
+use super::{Context, ModuleCore};
 use crate::core::Core;
-use crate::dispatch::{Context, Table, blocked, proxy};
+pub use crate::dispatch::proxy::single_shard_error;
+use crate::dispatch::{Table, blocked, proxy};
 
 /// The option that carries a message, after the client's arguments. A shard that cannot read the
 /// message names this option in its error, as do the releases that do not know the option.
@@ -71,14 +74,14 @@ fn message_in(args: Args<'_>) -> Option<&[u8]> {
 }
 
 /// The size of the shards' replies that no command has taken yet, in bytes.
-pub fn waiting_reply_bytes(core: &Core) -> usize {
-    core.gathered.heap_bytes()
+pub fn waiting_reply_bytes(core: &ModuleCore) -> usize {
+    core.0.gathered.heap_bytes()
 }
 
 impl<'a> Context<'a> {
     /// Takes the replies of the shards, if the running command has asked for them.
     pub fn take_shard_replies(&mut self) -> Option<Vec<Vec<u8>>> {
-        self.core.gathered.take(self.client.id)
+        self.core.0.gathered.take(self.client.id)
     }
 
     /// Returns true if this request is part of a coordinator's fan-out.
@@ -106,7 +109,7 @@ impl<'a> Context<'a> {
 
     /// Returns true if this node must coordinate a fan-out of the request to all shards.
     pub fn is_coordinator(&self) -> bool {
-        self.core.keyspace.slot_of_db(self.client.db).is_none() && !self.is_shard()
+        self.core.keyspace().slot_of_db(self.client.db).is_none() && !self.is_shard()
     }
 
     /// Sends the request to all shards and blocks the command until they have replied. The handler
@@ -116,18 +119,24 @@ impl<'a> Context<'a> {
     /// Only a command with a variable number of arguments can have a `message`.
     pub fn fan_out(&mut self, message: Option<&[u8]>) -> Result<(), Error> {
         if !self.may_block() {
-            return Err(proxy::single_shard_error(self.command));
+            return Err(single_shard_error(self.command));
         }
         // The shards trust messages, so a client must not be able to supply one.
         if message_in(self.args).is_some() {
             return Err(Error::Syntax);
         }
 
+        let ctx = &mut self.viewed(|core| core);
         match message {
-            Some(message) => proxy::gather(self, &[MESSAGE_OPTION.as_bytes(), message]),
-            None => proxy::gather(self, &[]),
+            Some(message) => proxy::gather(ctx, &[MESSAGE_OPTION.as_bytes(), message]),
+            None => proxy::gather(ctx, &[]),
         }
         Ok(())
+    }
+
+    /// Forwards the request to one node, whose reply goes to the client.
+    pub fn forward_to(&mut self, node: NodeIndex) {
+        proxy::forward_to(&mut self.viewed(|core| core), node);
     }
 
     /// Starts a shard's reply, which must be followed by its partial result. `fingerprint`

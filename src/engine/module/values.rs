@@ -6,7 +6,7 @@ use storage::keyspace::events::EventClass;
 use storage::keyspace::{Expiry, Key, Keyspace};
 use storage::value::{Extension, NewValue, Record, Value};
 
-use crate::dispatch::Context;
+use super::Context;
 
 /// Returns the value of a record.
 pub fn of_record<T: Extension>(record: &Record) -> Result<&T, Error> {
@@ -34,7 +34,7 @@ pub fn write<'k, T: Extension>(
 
 /// Creates a key, or replaces its value and keeps its expiry. The caller must call [`changed`].
 pub fn store(ctx: &mut Context<'_>, key: &Key<'_>, value: Box<dyn Extension>) {
-    ctx.core.keyspace.set(
+    ctx.core.keyspace_mut().set(
         ctx.client.db,
         key,
         NewValue::Owned(Value::Extension(value)),
@@ -44,11 +44,16 @@ pub fn store(ctx: &mut Context<'_>, key: &Key<'_>, value: Box<dyn Extension>) {
 
 /// Reports a change to watchers, indexes and replication, and emits the keyspace event `event`.
 pub fn changed(ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str) {
-    ctx.core.keyspace.report_edit(ctx.client.db, key, Some((EventClass::MODULE, event)), 1);
+    ctx.core.keyspace_mut().report_edit(ctx.client.db, key, Some((EventClass::MODULE, event)), 1);
 }
 
 /// Works like [`changed`] if nothing but `paths` has changed, in the notation of the module. No
 /// paths stand for the whole value.
 pub fn changed_at(ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str, paths: &[Vec<u8>]) {
-    ctx.core.keyspace.report_path_edit(ctx.client.db, key, (EventClass::MODULE, event), paths);
+    ctx.core.keyspace_mut().report_path_edit(
+        ctx.client.db,
+        key,
+        (EventClass::MODULE, event),
+        paths,
+    );
 }

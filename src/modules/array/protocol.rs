@@ -3,7 +3,7 @@
 use base::limits::SHARED_STRING_BYTES_MIN;
 use base::numbers::parse_u64;
 use base::resp::{Args, Error, Reply, cursor};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::data::listpack::Element;
 
@@ -13,7 +13,7 @@ use crate::{Array, INDEX_MAX};
 /// Looks up the key of a read command. Also returns the reply, which the array's borrow would hide.
 pub fn open<'c>(ctx: &'c mut Context<'_>) -> Result<(Option<&'c Array>, &'c mut Reply), Error> {
     let key = ctx.key(1);
-    let array = values::read(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let array = values::read(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     Ok((array, &mut ctx.client.reply))
 }
 

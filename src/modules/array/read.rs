@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use base::numbers::parse_i64;
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 
 use crate::Array;
 use crate::protocol::{

@@ -1,7 +1,7 @@
 //! Declares the commands for arrays. In the complexities, N is the number of elements.
 
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use engine::module::Handler;
 
 use crate::scans::{self, aggregate, grep, info};
 use crate::{GROUP_NAME, read, write};
@@ -13,11 +13,11 @@ const UPDATED_KEY: &[KeySpec] = &[KeySpec::key(1, &[RW, UPDATE])];
 const SHRUNK_KEY: &[KeySpec] = &[KeySpec::key(1, &[RW, DELETE])];
 
 const fn reads(name: &'static str, arity: i32, handler: Handler) -> Command {
-    Command::new(name, arity, handler).since(SINCE, GROUP).flags(&[READONLY]).keys(READ_KEY)
+    Command::of_module(name, arity, handler).since(SINCE, GROUP).flags(&[READONLY]).keys(READ_KEY)
 }
 
 const fn updates(name: &'static str, arity: i32, handler: Handler) -> Command {
-    Command::new(name, arity, handler).since(SINCE, GROUP).flags(&[WRITE]).keys(UPDATED_KEY)
+    Command::of_module(name, arity, handler).since(SINCE, GROUP).flags(&[WRITE]).keys(UPDATED_KEY)
 }
 
 const fn adds(name: &'static str, arity: i32, handler: Handler) -> Command {
@@ -25,7 +25,7 @@ const fn adds(name: &'static str, arity: i32, handler: Handler) -> Command {
 }
 
 const fn deletes(name: &'static str, arity: i32, handler: Handler) -> Command {
-    Command::new(name, arity, handler).since(SINCE, GROUP).flags(&[WRITE]).keys(SHRUNK_KEY)
+    Command::of_module(name, arity, handler).since(SINCE, GROUP).flags(&[WRITE]).keys(SHRUNK_KEY)
 }
 
 pub const COMMANDS: &[Command] = &[

@@ -2,7 +2,7 @@
 
 use base::numbers::{parse_i64, parse_u64};
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{store, write};
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key};
@@ -15,12 +15,12 @@ use crate::tree::{Span, Tree};
 /// Reports `count` changes, with an event that is named after the command.
 fn changed(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
     let event = (EventClass::ARRAY, ctx.command.full_name);
-    ctx.core.keyspace.report_edit(ctx.client.db, key, Some(event), count);
+    ctx.core.keyspace_mut().report_edit(ctx.client.db, key, Some(event), count);
 }
 
 /// Frees removed elements, in the background if they are many.
 fn discard(ctx: &mut Context<'_>, elements: Tree) {
-    ctx.core.keyspace.discard(Value::Extension(Box::new(Array { elements, cursor: 0 })));
+    ctx.core.keyspace_mut().discard(Value::Extension(Box::new(Array { elements, cursor: 0 })));
 }
 
 /// Lets `edit` write `count` elements to the command's array, which is created if necessary, and
@@ -31,7 +31,7 @@ fn write_elements(
     edit: &mut dyn FnMut(&mut Array) -> Result<u64, Error>,
 ) -> Result<(), Error> {
     let key = ctx.key(1);
-    let result = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+    let result = match write(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
         Some(array) => edit(array)?,
         None => {
             let mut array = Array::default();
@@ -127,7 +127,7 @@ pub fn ring(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn seek(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let cursor = parse_u64(ctx.args.at(2)).ok_or_else(invalid_index)?;
-    let Some(array) = write::<Array>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
+    let Some(array) = write::<Array>(ctx.core.keyspace_mut(), ctx.client.db, &key)? else {
         ctx.client.reply.int(0);
         return Ok(());
     };
@@ -156,7 +156,7 @@ pub fn delete_ranges(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn delete_spans(ctx: &mut Context<'_>, spans: &mut dyn Iterator<Item = Span>) -> Result<(), Error> {
     let key = ctx.key(1);
     let db = ctx.client.db;
-    let Some(array) = write::<Array>(&mut ctx.core.keyspace, db, &key)? else {
+    let Some(array) = write::<Array>(ctx.core.keyspace_mut(), db, &key)? else {
         ctx.client.reply.int(0);
         return Ok(());
     };
@@ -172,8 +172,8 @@ fn delete_spans(ctx: &mut Context<'_>, spans: &mut dyn Iterator<Item = Span>) ->
         changed(ctx, &key, deleted);
     }
     if deleted == old_count {
-        ctx.core.keyspace.remove(db, &key, FreeMode::Now);
-        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, &key);
+        ctx.core.keyspace_mut().remove(db, &key, FreeMode::Now);
+        ctx.core.keyspace_mut().notify(EventClass::GENERIC, "del", db, &key);
     }
     for elements in detached {
         discard(ctx, elements);

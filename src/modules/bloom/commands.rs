@@ -8,7 +8,7 @@
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error, Protocol};
 use config::Config;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, read, store, write};
 use sketch::chunks::{self, HEADER_CURSOR, SCANDUMP_BYTES};
 use sketch::{bare_error, size_limit, wrong_arity};
@@ -73,7 +73,7 @@ impl Settings {
 
     /// Propagates the BF.RESERVE that creates the same filter under any configuration.
     fn propagate_creation(self, ctx: &mut Context<'_>) {
-        let config = &ctx.core.config;
+        let config = ctx.core.config();
         let error_rate = format!("{:?}", self.error_rate(config));
         let capacity = self.capacity(config).to_string();
         let expansion = self.expansion(config).to_string();
@@ -121,10 +121,10 @@ pub fn reserve(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(bare_error("Nonscaling filters cannot expand"));
     }
 
-    if write::<Filter>(&mut ctx.core.keyspace, ctx.client.db, &key)?.is_some() {
+    if write::<Filter>(ctx.core.keyspace_mut(), ctx.client.db, &key)?.is_some() {
         return Err(Error::err("item exists"));
     }
-    store(ctx, &key, settings.filter(&ctx.core.config, size_limit(ctx))?);
+    store(ctx, &key, settings.filter(ctx.core.config(), size_limit(ctx))?);
     changed(ctx, &key, "bf.reserve");
     settings.propagate_creation(ctx);
     ctx.client.reply.ok();
@@ -205,7 +205,7 @@ fn add_items(
         Ok(())
     };
 
-    let stored = write::<Filter>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let stored = write::<Filter>(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     let is_created = stored.is_none();
     let outcome = match stored {
         Some(filter) => {
@@ -214,7 +214,7 @@ fn add_items(
         }
         None => {
             let settings = settings.ok_or_else(not_found)?;
-            let mut filter = settings.filter(&ctx.core.config, size_limit)?;
+            let mut filter = settings.filter(ctx.core.config(), size_limit)?;
             filter.charge_additions(args.iter_from(first), budget)?;
             let outcome = add_to(&mut filter);
             store(ctx, &key, filter);
@@ -238,7 +238,7 @@ pub fn exists(ctx: &mut Context<'_>, is_list: bool) -> Result<(), Error> {
     let key = ctx.key(1);
     let items = ctx.args.iter_from(2);
     let budget = &mut ctx.budget();
-    let are_present = match read::<Filter>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+    let are_present = match read::<Filter>(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
         Some(filter) => filter.contains_each(items, budget)?,
         None => vec![false; items.len()],
     };
@@ -255,7 +255,7 @@ pub fn exists(ctx: &mut Context<'_>, is_list: bool) -> Result<(), Error> {
 
 pub fn card(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
-    let filter = read(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let filter = read(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     ctx.client.reply.int(filter.map_or(0, Filter::items) as i64);
     Ok(())
 }
@@ -267,7 +267,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let wanted = ctx.args.get(2);
     let reply = &mut ctx.client.reply;
     let filter: &Filter =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
 
     let layers = filter.layers.len() as u64;
     let mut fields = vec![
@@ -308,7 +308,7 @@ pub fn debug(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let reply = &mut ctx.client.reply;
     let filter: &Filter =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
 
     reply.array(1 + filter.layers.len());
     reply.bulk(format!("size:{}", filter.items()).as_bytes());
@@ -335,7 +335,7 @@ pub fn scandump(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let cursor = parse_cursor(ctx.args.at(2))?;
     let reply = &mut ctx.client.reply;
-    let filter = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let filter = read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     let (next, chunk) = match cursor {
         0 => (HEADER_CURSOR, file::header(filter)),
         _ => chunks::read(&filter.arrays(), cursor, SCANDUMP_BYTES).unwrap_or_default(),
@@ -357,7 +357,7 @@ pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     let size_limit = size_limit(ctx);
     let room_bytes = ctx.room_bytes() as u64;
 
-    let stored = write(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let stored = write(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     if cursor == HEADER_CURSOR {
         let filter = file::from_header(data).ok_or_else(chunks::bad_data)?;
         // Limit each layer, because RESTORE would refuse a larger one. Also limit half of the

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Args, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, of_record, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{
@@ -69,7 +69,7 @@ fn parse_cell_size(ctx: &Context<'_>) -> Result<usize, Error> {
 fn create(ctx: &mut Context<'_>, width: u64, depth: u64) -> Result<(), Error> {
     let key = ctx.key(1);
     let grid = Grid { width, depth, cell_bytes: parse_cell_size(ctx)? };
-    if ctx.core.keyspace.lookup_write(ctx.client.db, &key).is_some() {
+    if ctx.core.keyspace_mut().lookup_write(ctx.client.db, &key).is_some() {
         return Err(bare_error("CMS: key already exists"));
     }
 
@@ -91,7 +91,7 @@ pub fn incrby(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let mut budget = ctx.budget();
     let sketch: &mut CountMinSketch =
-        write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
 
     let mut increments = Vec::new();
     for index in (2..args.len()).step_by(2) {
@@ -129,7 +129,7 @@ pub fn query(ctx: &mut Context<'_>) -> Result<(), Error> {
     let items = ctx.args.iter_from(2);
     let mut budget = ctx.budget();
     let sketch: &CountMinSketch =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     for item in items.clone() {
         sketch.grid.charge(item, &mut budget)?;
     }
@@ -175,14 +175,14 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
     let db = ctx.client.db;
     let key = ctx.key(1);
     let destination: &mut CountMinSketch =
-        write(&mut ctx.core.keyspace, db, &key)?.ok_or_else(not_found)?;
+        write(ctx.core.keyspace_mut(), db, &key)?.ok_or_else(not_found)?;
     let grid = destination.grid;
     let size = destination.counters.size();
 
     for &(index, _) in &weights {
         let source_key = ctx.key(index);
         let source: &CountMinSketch =
-            read(&mut ctx.core.keyspace, db, &source_key)?.ok_or_else(not_found)?;
+            read(ctx.core.keyspace_mut(), db, &source_key)?.ok_or_else(not_found)?;
         if source.grid.width != grid.width || source.grid.depth != grid.depth {
             return Err(bare_error("CMS: width/depth is not equal"));
         }
@@ -194,7 +194,7 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
     // A lookup may delete an expired key, so the sources can only now be borrowed together.
     let mut sources = Vec::new();
     for (index, weight) in weights {
-        let record = ctx.core.keyspace.peek_stored(db, &ctx.key(index)).ok_or_else(not_found)?;
+        let record = ctx.core.keyspace().peek_stored(db, &ctx.key(index)).ok_or_else(not_found)?;
         sources.push((of_record(record)?, weight));
     }
 
@@ -212,12 +212,12 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let sketch: &CountMinSketch =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     let Grid { width, depth, cell_bytes } = sketch.grid;
 
     // Older releases of go-redis fail on a field that they do not know.
     let mut fields = vec![("width", width), ("depth", depth), ("count", sketch.total)];
-    if ctx.core.config.redis_version.is_set_to_at_least(CELL_SIZE_SINCE)
+    if ctx.core.config().redis_version.is_set_to_at_least(CELL_SIZE_SINCE)
         || cell_bytes != DEFAULT_CELL_BYTES
     {
         fields.push(("cell_size", cell_bytes as u64));
@@ -232,7 +232,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let cursor = parse_positive(ctx.args.at(2)).ok_or_else(bad_data)?;
-    let sketch = write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch = write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     file::put_chunk(sketch, cursor, ctx.args.at(3))?;
 
     changed(ctx, &key, "cms.loadchunk");

@@ -6,7 +6,7 @@
 use base::numbers::parse_i64;
 use base::resp::{Error, Protocol};
 use config::Config;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, read, store, write};
 use sketch::chunks::{self, HEADER_CURSOR, SCANDUMP_BYTES};
 use sketch::{
@@ -120,10 +120,10 @@ pub fn reserve(ctx: &mut Context<'_>) -> Result<(), Error> {
         bucket_size: parse_option(ctx, "BUCKETSIZE", 1, BUCKET_SIZE_MAX)?,
         expansion: parse_option(ctx, "EXPANSION", 0, EXPANSION_MAX)?,
     };
-    let shape = options.shape(&ctx.core.config)?;
+    let shape = options.shape(ctx.core.config())?;
 
     let key = ctx.key(1);
-    if write::<CuckooFilter>(&mut ctx.core.keyspace, ctx.client.db, &key)?.is_some() {
+    if write::<CuckooFilter>(ctx.core.keyspace_mut(), ctx.client.db, &key)?.is_some() {
         return Err(Error::err("item exists"));
     }
 
@@ -184,7 +184,7 @@ fn growth_limits(ctx: &Context<'_>) -> GrowthLimits {
     if ctx.client.replays() {
         return GrowthLimits { expansions: LAYERS_MAX, bytes, limits_repeats: false };
     }
-    let expansions = directives::MAX_EXPANSIONS.value(&ctx.core.config);
+    let expansions = directives::MAX_EXPANSIONS.value(ctx.core.config());
     GrowthLimits { expansions, bytes, limits_repeats: true }
 }
 
@@ -200,12 +200,12 @@ fn insert_items(
     let budget = ctx.budget();
     let mut limits = growth_limits(ctx);
 
-    let stored = write::<CuckooFilter>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let stored = write::<CuckooFilter>(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     let is_created = stored.is_none();
     let outcomes = match stored {
         Some(filter) => Insertion::new(filter, limits, budget).run(items.clone(), only_new)?,
         None => {
-            let shape = options.ok_or_else(not_found)?.shape(&ctx.core.config)?;
+            let shape = options.ok_or_else(not_found)?.shape(ctx.core.config())?;
             let mut filter = new_filter(shape, limits.bytes)?;
             limits.bytes -= filter.bytes;
             let outcomes =
@@ -238,7 +238,7 @@ pub fn exists(ctx: &mut Context<'_>, is_list: bool) -> Result<(), Error> {
     let key = ctx.key(1);
     let items = ctx.args.iter_from(2);
     let mut budget = ctx.budget();
-    let filter = read(&mut ctx.core.keyspace, ctx.client.db, &key).unwrap_or(None);
+    let filter = read(ctx.core.keyspace_mut(), ctx.client.db, &key).unwrap_or(None);
     budget.allow(items.len() * ITEM_UNITS, 0);
     budget.spend(items.len() * filter.map_or(0, CuckooFilter::lookup_units))?;
 
@@ -257,7 +257,7 @@ pub fn count(ctx: &mut Context<'_>) -> Result<(), Error> {
     let probe = Probe::of(ctx.args.at(2));
 
     let mut copies = 0;
-    if let Ok(Some(filter)) = read::<CuckooFilter>(&mut ctx.core.keyspace, ctx.client.db, &key) {
+    if let Ok(Some(filter)) = read::<CuckooFilter>(ctx.core.keyspace_mut(), ctx.client.db, &key) {
         for layer in &filter.layers {
             copies += layer.candidates(probe).filter(|&slot| slot == probe.fingerprint).count();
         }
@@ -268,7 +268,7 @@ pub fn count(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
-    let Ok(Some(filter)) = write::<CuckooFilter>(&mut ctx.core.keyspace, ctx.client.db, &key)
+    let Ok(Some(filter)) = write::<CuckooFilter>(ctx.core.keyspace_mut(), ctx.client.db, &key)
     else {
         return Err(bare_error("Not found"));
     };
@@ -284,7 +284,7 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let filter: &CuckooFilter =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
 
     let layers = filter.layers.len() as u64;
     let fields = [
@@ -308,7 +308,7 @@ pub fn scandump(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let cursor = parse_unsigned(ctx.args.at(2)).ok_or_else(invalid_position)?;
     let filter: &CuckooFilter =
-        read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     let chunk = match cursor {
         _ if filter.items == 0 => None,
         0 => Some((HEADER_CURSOR, file::header(filter))),
@@ -333,7 +333,7 @@ pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_positive(ctx.args.at(2)).ok_or_else(invalid_position)?;
     let data = ctx.args.at(3);
 
-    let stored = write::<CuckooFilter>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let stored = write::<CuckooFilter>(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     if cursor == HEADER_CURSOR {
         let filter = filter_from_header(ctx, data)?;
         store(ctx, &key, filter);

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::sync::Once;
 
-use engine::dispatch::Context;
+use engine::module::Context;
 
 use super::AUTO_CREATE;
 use crate::document::{JsonPath, PathCreator};
@@ -25,7 +25,7 @@ pub fn creator_for<'p>(
 ) -> Option<PathCreator<'p>> {
     let is_marked = ctx.args.get(index).is_some_and(|text| text.starts_with(MARKER));
 
-    if !is_marked && AUTO_CREATE.text(&ctx.core.config) != "yes" {
+    if !is_marked && AUTO_CREATE.text(ctx.core.config()) != "yes" {
         return None;
     }
     let creator = PathCreator::new(path)?;

@@ -25,7 +25,7 @@ use base::alloc::Mover;
 use base::budget::Budget;
 use base::resp::{Error, Reply};
 use config::{Directive, TextRule, row};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::Module;
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 

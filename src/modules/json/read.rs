@@ -6,7 +6,7 @@ use std::ops::Range;
 use base::budget::{Budget, OverBudget};
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::read;
 use storage::value::Extension;
 
@@ -77,7 +77,7 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let key = ctx.key(1);
-    let Some(document) = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
+    let Some(document) = read::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? else {
         ctx.client.reply.null();
         return Ok(());
     };
@@ -161,7 +161,8 @@ pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut texts = Vec::with_capacity(last - 1);
     for index in 1..last {
         let key = ctx.key(index);
-        let document = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key).ok().flatten();
+        let document =
+            read::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key).ok().flatten();
         texts.push(document.and_then(|document| {
             let is_new = seen.insert(key.bytes());
             let root = if is_new { open(document, budget) } else { document.root() };
@@ -206,7 +207,7 @@ impl<'a> Found<'a> {
         mut budget: Budget,
     ) -> Result<Self, Error> {
         let key = ctx.key(1);
-        let matches = match read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+        let matches = match read::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
             Some(document) => Some(target.path.select(open(document, &mut budget), &mut budget)?),
             None => None,
         };
@@ -382,7 +383,7 @@ pub fn resp(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
 
     let key = ctx.key(1);
-    let Some(document) = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
+    let Some(document) = read::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? else {
         ctx.client.reply.null();
         return Ok(());
     };
@@ -429,7 +430,7 @@ pub fn debug_memory(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut budget = ctx.budget();
     let target = PathArg::at(ctx, 3, &mut budget)?;
     let reply = &mut ctx.client.reply;
-    let Some(document) = read::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
+    let Some(document) = read::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? else {
         if target.path.is_legacy() {
             reply.int(0)
         } else {

@@ -6,7 +6,7 @@ use std::mem::take;
 
 use base::budget::Budget;
 use base::resp::{Cursor, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed_at, of_record, store, write};
 use storage::keyspace::{FreeMode, Key};
 
@@ -49,7 +49,7 @@ fn new_document(creator: Option<&PathCreator<'_>>, value: &Document) -> Result<D
 /// Checks that the key holds a document. Unlike [`write`], this does not force a running snapshot
 /// to preserve the value.
 fn exists(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<bool, Error> {
-    let record = ctx.core.keyspace.lookup_write(ctx.client.db, key);
+    let record = ctx.core.keyspace_mut().lookup_write(ctx.client.db, key);
     record.map_or(Ok(false), |record| of_record::<Document>(&record).map(|_| true))
 }
 
@@ -85,7 +85,7 @@ pub struct Editor {
 
 impl Editor {
     pub fn new(ctx: &Context<'_>, room_bytes: usize) -> Editor {
-        let has_indexes = ctx.core.keyspace.effects.journal.has_indexes();
+        let has_indexes = ctx.core.keyspace().effects.journal.has_indexes();
         Editor { room_bytes, has_indexes, changed_paths: Vec::new() }
     }
 
@@ -137,7 +137,7 @@ pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         is_allowed
     } else {
-        match write::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+        match write::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
             Some(document) => {
                 let root = open(document, budget);
                 let edits = plan_set(root, &path, creator, value.root(), condition, budget)?;
@@ -296,7 +296,7 @@ pub fn mset(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut staged = BTreeMap::<_, Staged>::new();
     let mut has_effect = Vec::new();
     for ((key, path, value), creator) in triples.iter().zip(&creators) {
-        let record = ctx.core.keyspace.lookup_write(ctx.client.db, key);
+        let record = ctx.core.keyspace_mut().lookup_write(ctx.client.db, key);
         let stored: Option<&Document> = record.as_deref().map(of_record).transpose()?;
         let changes = staged.entry(key.bytes()).or_insert_with(|| {
             budget.allow_for_data(stored.map_or(0, |document| document.root().bytes()));
@@ -314,7 +314,7 @@ pub fn mset(ctx: &mut Context<'_>) -> Result<(), Error> {
                 store(ctx, key, Box::new(document));
             }
             Some(Staged { edits, .. }) if !edits.is_empty() => {
-                let document = write(&mut ctx.core.keyspace, ctx.client.db, key)?;
+                let document = write(ctx.core.keyspace_mut(), ctx.client.db, key)?;
                 editor.apply_checked(edits, document.ok_or_else(no_key)?);
             }
             _ => continue,
@@ -364,7 +364,7 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
     let creator = creator_for(ctx, 2, &path);
     let creator = creator.as_ref();
 
-    match write::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+    match write::<Document>(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
         None if path.is_root() => store(ctx, &key, Box::new(value)),
         None => store(ctx, &key, Box::new(new_document(creator, &value)?)),
         Some(document) => {
@@ -434,10 +434,10 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut editor = Editor::new(ctx, usize::MAX);
 
     let count = if path.is_root() {
-        let free = FreeMode::lazily_if(ctx.core.config.lazyfree_lazy_user_del);
-        i64::from(exists(ctx, &key)? && ctx.core.keyspace.remove(db, &key, free))
+        let free = FreeMode::lazily_if(ctx.core.config().lazyfree_lazy_user_del);
+        i64::from(exists(ctx, &key)? && ctx.core.keyspace_mut().remove(db, &key, free))
     } else {
-        match write(&mut ctx.core.keyspace, db, &key)? {
+        match write(ctx.core.keyspace_mut(), db, &key)? {
             Some(document) => {
                 change_outermost(&mut editor, document, &path, budget, |_| Some(Change::Remove(1)))?
             }
@@ -460,7 +460,7 @@ pub fn clear(ctx: &mut Context<'_>) -> Result<(), Error> {
     let path = PathArg::at(ctx, 2, budget)?.path;
     let mut editor = Editor::new(ctx, usize::MAX);
 
-    let document = write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(no_key)?;
+    let document = write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(no_key)?;
     let count = change_outermost(&mut editor, document, &path, budget, |node| match node.view() {
         JsonView::Array(array) if !array.is_empty() => Some(Change::Replace(JsonRef::EMPTY_ARRAY)),
         JsonView::Object(object) if !object.is_empty() => {

@@ -1,7 +1,7 @@
 //! Declares the commands for JSON.
 
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use engine::module::Handler;
 
 use super::update::{self, calculate};
 use super::{GROUP_NAME, read, set};
@@ -14,17 +14,19 @@ const EDITED_KEY: &[KeySpec] = &[KeySpec::key(1, &[RW, ACCESS, UPDATE])];
 
 /// `since` is the RedisJSON version that introduced the command.
 const fn reads(name: &'static str, arity: i32, handler: Handler, since: &'static str) -> Command {
-    let command = Command::new(name, arity, handler).since(since, GROUP).complexity(COMPLEXITY);
+    let command =
+        Command::of_module(name, arity, handler).since(since, GROUP).complexity(COMPLEXITY);
     command.flags(&[READONLY]).keys(READ_KEY)
 }
 
 const fn writes(name: &'static str, arity: i32, handler: Handler, since: &'static str) -> Command {
-    let command = Command::new(name, arity, handler).since(since, GROUP).complexity(COMPLEXITY);
+    let command =
+        Command::of_module(name, arity, handler).since(since, GROUP).complexity(COMPLEXITY);
     command.flags(&[WRITE]).keys(EDITED_KEY)
 }
 
 const DEBUG_SUBCOMMANDS: &[Command] = &[
-    Command::new("json.debug|help", 2, read::debug_help)
+    Command::of_module("json.debug|help", 2, read::debug_help)
         .summary("Describes the subcommands.")
         .since("1.0.0", GROUP)
         .complexity("O(1)")

@@ -6,7 +6,7 @@
 use base::budget::Budget;
 use base::resp::cursor::parse_i64;
 use base::resp::{Error, Protocol, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::write;
 
 use super::auto_create::{creator_for, propagate_creation};
@@ -62,7 +62,7 @@ fn edit(
     let mut editor = Editor::new(ctx, room_for(ctx, &target.path));
     let creator = creator_for(ctx, 2, &target.path);
     let document: &mut Document =
-        write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(no_key)?;
+        write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(no_key)?;
     let root = open(document, budget);
 
     let mut edits = EditBatch::default();

@@ -21,12 +21,13 @@ use base::io::clock;
 use base::resp::Error;
 use clients::client::{Awaited, Deadline};
 use clients::{Client, ClientId};
-use engine::core::Core;
 use engine::core::indexes::DerivedIndex;
+use engine::dispatch::Table;
 use engine::dispatch::command::{Flags, Group};
 use engine::dispatch::execute::Request;
-use engine::dispatch::{Context, Table, blocked};
 use engine::module::scatter_gather::waiting_reply_bytes;
+use engine::module::{Context, ModuleCore, ModuleParts};
+use storage::keyspace::Keyspace;
 
 use crate::index::{Index, IndexSerial};
 use crate::profile::Activity;
@@ -58,35 +59,40 @@ pub enum SliceOutcome {
     Outdated,
 }
 
-fn slice_us(core: &Core) -> u64 {
-    directives::SLICE_US.value(&core.config) as u64
+fn with_keyspace(core: &mut ModuleCore) -> (&mut SearchState, &mut Keyspace) {
+    let ModuleParts { indexes, keyspace, .. } = core.parts();
+    (indexes.get_mut(), keyspace)
 }
 
-fn step_budget(core: &Core) -> WorkBudget {
+fn slice_us(core: &ModuleCore) -> u64 {
+    directives::SLICE_US.value(core.config()) as u64
+}
+
+fn step_budget(core: &ModuleCore) -> WorkBudget {
     WorkBudget::new(slice_us(core) as usize * STEP_UNITS_PER_SLICE_US)
 }
 
 /// The time that one kind of work (new queries, paused queries or backfills) gets per turn.
-fn turn_us(core: &Core) -> u64 {
+fn turn_us(core: &ModuleCore) -> u64 {
     SLICES_PER_TURN * slice_us(core)
 }
 
 /// Returns true if the process is close to being OOM-killed. Queries and index backfills stop at
 /// the same hard limit as Lua scripts; 0 means no limit.
-fn is_memory_exhausted(core: &Core) -> bool {
-    let limit = core.memory.limits().script_bytes;
+fn is_memory_exhausted(core: &ModuleCore) -> bool {
+    let limit = core.memory_limits().script_bytes;
     limit != 0 && alloc::used_memory() > limit
 }
 
 /// Returns the memory held by paused queries, cursors and the buffered replies of shards.
-pub fn kept_query_bytes(core: &Core) -> usize {
+pub fn kept_query_bytes(core: &ModuleCore) -> usize {
     core.search().queries.heap_bytes() + waiting_reply_bytes(core)
 }
 
 /// Returns the limit on [`kept_query_bytes`].
-pub fn query_bytes_max(core: &Core) -> usize {
-    let configured = directives::MAX_QUERY_MEMORY.value(&core.config);
-    match core.memory.limits().maxmemory_bytes as usize {
+pub fn query_bytes_max(core: &ModuleCore) -> usize {
+    let configured = directives::MAX_QUERY_MEMORY.value(core.config());
+    match core.memory_limits().maxmemory_bytes as usize {
         0 => configured,
         maxmemory => configured.min(maxmemory / MAXMEMORY_DIVISOR),
     }
@@ -94,25 +100,25 @@ pub fn query_bytes_max(core: &Core) -> usize {
 
 /// Does the background work of one event-loop iteration. Returns true if postponed writers may now
 /// continue.
-pub fn poll(core: &mut Core, table: &'static Table) -> bool {
+pub fn poll(core: &mut ModuleCore, table: &'static Table) -> bool {
     if core.search().is_idle() {
         return false;
     }
 
-    core.update_indexes(None);
+    core.update_indexes();
 
-    let commands = core.stats.commands_processed;
+    let commands = core.commands_processed();
     let queries = &mut core.search_mut().queries;
     queries.pacing.end_requests(commands, queries.waiting(), clock::monotonic_us);
     if !queries.pacing.is_resting() {
         resume_queries(core, table);
     }
-    let commands = core.stats.commands_processed;
+    let commands = core.commands_processed();
     let queries = &mut core.search_mut().queries;
     queries.pacing.end_turn(commands, clock::monotonic_us);
     queries.spent_us = 0;
 
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     if let Some(notice) = core.search_mut().queries.take_cursor_notice(now_ms) {
         core.send_cursor_notice(notice);
     }
@@ -124,60 +130,56 @@ pub fn poll(core: &mut Core, table: &'static Table) -> bool {
         let slice = TimeSlice::begin(turn_us(core));
         loop {
             let mut budget = step_budget(core);
-            let state: &mut SearchState = core.indexes.get_mut();
-            if state.indexes.complete_all(&core.keyspace, &mut budget) || slice.is_over() {
+            let (state, keyspace) = with_keyspace(core);
+            if state.indexes.complete_all(keyspace, &mut budget) || slice.is_over() {
                 break;
             }
         }
     }
 
-    let SearchState { indexes, queries } = core.indexes.get_mut();
+    let parts = core.parts();
+    let SearchState { indexes, queries } = parts.indexes.get_mut();
     for garbage in [&mut indexes.garbage, &mut queries.garbage] {
         if !garbage.is_empty() {
-            core.reclaimer.drop_later(std::mem::take(garbage));
+            parts.reclaimer.drop_later(std::mem::take(garbage));
         }
     }
     indexes.poll_builder()
 }
 
 /// Resumes the paused queries in round-robin order, each at most once.
-fn resume_queries(core: &mut Core, table: &'static Table) {
+fn resume_queries(core: &mut ModuleCore, table: &'static Table) {
     let slice = TimeSlice::begin(turn_us(core));
     for _ in 0..core.search().queries.waiting() {
         let Some(id) = core.search_mut().queries.next_client() else { break };
         core.search_mut().queries.spent_us = 0;
-        core.laps.pause();
-        blocked::wake(core, table, ClientId(id));
+        core.resume_command(table, ClientId(id));
         if slice.is_over() {
             break;
         }
     }
 }
 
-fn renew_deadlines(core: &mut Core) {
+fn renew_deadlines(core: &mut ModuleCore) {
     const INTERVAL_MS: u64 = 100;
     /// About 2 ms, which is enough for 13,000 keys per second even if the node is otherwise idle.
     const UNITS: usize = 200_000;
 
-    let now = core.now;
-    let SearchState { indexes, .. } = core.indexes.get_mut();
+    let now = core.now();
+    let (SearchState { indexes, .. }, keyspace) = with_keyspace(core);
     if now.ms() >= indexes.renewal_ms
-        && indexes.renew_deadlines(
-            &core.keyspace,
-            now.unix_ms() as i64,
-            &mut WorkBudget::new(UNITS),
-        )
+        && indexes.renew_deadlines(keyspace, now.unix_ms() as i64, &mut WorkBudget::new(UNITS))
     {
         indexes.renewal_ms = now.ms() + INTERVAL_MS;
     }
 }
 
-fn may_backfill(core: &Core) -> bool {
-    core.config.build_indexes && !core.is_loading() && !is_memory_exhausted(core)
+fn may_backfill(core: &ModuleCore) -> bool {
+    core.config().build_indexes && !core.is_loading() && !is_memory_exhausted(core)
 }
 
 /// Returns how long the event loop may sleep before [`poll`] must run again.
-pub fn sleep_limit(core: &Core) -> Duration {
+pub fn sleep_limit(core: &ModuleCore) -> Duration {
     let SearchState { indexes, queries } = core.search();
     if indexes.is_incomplete() && may_backfill(core) {
         Duration::ZERO
@@ -190,7 +192,7 @@ pub fn sleep_limit(core: &Core) -> Duration {
 
 /// Applies backpressure: returns true if the request may write a vector to an index whose HNSW
 /// builder is too far behind.
-pub fn write_must_wait(core: &Core, client: &Client, request: &Request<'_>) -> bool {
+pub fn write_must_wait(core: &ModuleCore, client: &Client, request: &Request<'_>) -> bool {
     let Some((command, (_, key))) = request.entry.map(|entry| entry.command).zip(request.key)
     else {
         return false;
@@ -242,7 +244,7 @@ pub fn catch_up(
     serial: IndexSerial,
     budget: &mut WorkBudget,
 ) -> Result<bool, Error> {
-    if !ctx.core.config.build_indexes {
+    if !ctx.core.config().build_indexes {
         return Err(Error::err("The index is not built, because this node has 'build-indexes no'"));
     }
 
@@ -251,8 +253,7 @@ pub fn catch_up(
         return Err(Error::Custom("OOM The node has no memory to complete the index".into()));
     }
 
-    let keyspace = &mut ctx.core.keyspace;
-    let SearchState { indexes, .. } = ctx.core.indexes.get_mut();
+    let (SearchState { indexes, .. }, keyspace) = with_keyspace(ctx.core);
     Ok(indexes.complete(serial, keyspace, budget) && indexes.edit(serial).expire(keyspace, budget))
 }
 
@@ -262,13 +263,12 @@ fn catch_up_for(
     job: &QueryJob,
     budget: &mut WorkBudget,
 ) -> Result<bool, Error> {
-    let SearchState { indexes, .. } = ctx.core.indexes.get_mut();
+    let (SearchState { indexes, .. }, keyspace) = with_keyspace(ctx.core);
     let index = indexes.edit(job.serial);
     if job.awaits_new_fields || !index.is_extending() {
         return catch_up(ctx, job.serial, budget);
     }
 
-    let keyspace = &mut ctx.core.keyspace;
     Ok(index.catch_up(keyspace, budget) && index.expire(keyspace, budget))
 }
 
@@ -298,8 +298,7 @@ fn step(
         job.budget.try_spend(budget.limit.spent())?;
     }
 
-    let keyspace = &ctx.core.keyspace;
-    let SearchState { indexes, queries } = ctx.core.indexes.get_mut();
+    let (SearchState { indexes, queries }, keyspace) = with_keyspace(ctx.core);
     let index = indexes.edit(job.serial);
     // FT.INFO reports on a running backfill, so it neither waits for it nor fails with it.
     let must_be_ready = job.task.awaits_backfill() || !index.is_backfilling();
@@ -330,7 +329,7 @@ fn step(
 
 /// Fails if a job has exceeded its timeout, or needs too much memory.
 pub fn check_limits(ctx: &Context<'_>, job: &QueryJob) -> Result<(), Error> {
-    let default_timeout_ms = directives::TIMEOUT_MS.value(&ctx.core.config) as u64;
+    let default_timeout_ms = directives::TIMEOUT_MS.value(ctx.core.config()) as u64;
     let has_exceeded = |limit_ms: u64| {
         let elapsed_ms = clock::now_ms().saturating_sub(job.began_ms);
         limit_ms != 0 && elapsed_ms > limit_ms

@@ -8,8 +8,8 @@
 
 use base::sort::CollectByInserting;
 use cluster::shared::{ItemKind, ItemText, ItemValue};
-use engine::core::Core;
 use engine::dispatch::sharing::ItemValues;
+use engine::module::{ModuleCore, ModuleParts};
 
 use crate::catalog::{CatalogEdit, CatalogName};
 use crate::state::{SearchAccess, SearchState};
@@ -36,10 +36,10 @@ pub fn values(edits: Vec<CatalogEdit>) -> ItemValues {
 }
 
 /// Updates the catalog from the cluster-wide items, if either has changed since the last call.
-pub fn follow_items(core: &mut Core) {
-    if let Some(cluster) = &core.cluster
+pub fn follow_items(core: &mut ModuleCore) {
+    if let Some(cluster) = core.cluster()
         && core.search().indexes.items_digest != Some(cluster.shared().digest())
-        && core.keyspace.is_cluster()
+        && core.keyspace().is_cluster()
         && !core.is_loading()
     {
         copy_items(core);
@@ -47,8 +47,10 @@ pub fn follow_items(core: &mut Core) {
 }
 
 #[cold]
-fn copy_items(core: &mut Core) {
-    let Core { cluster: Some(cluster), indexes, keyspace, .. } = core else { return };
+fn copy_items(core: &mut ModuleCore) {
+    let ModuleParts { cluster: Some(cluster), indexes, keyspace, .. } = core.parts() else {
+        return;
+    };
     let indexes = &mut indexes.get_mut::<SearchState>().indexes;
 
     let items = cluster.shared().items();

@@ -7,8 +7,8 @@ use clients::ClientId;
 use clients::observe::fields::Fields;
 use clients::observe::prometheus::MetricsText;
 use cluster::CursorNotice;
-use engine::core::Core;
 use engine::core::indexes::{Definition, DerivedIndex};
+use engine::module::ModuleCore;
 use storage::keyspace::Keyspace;
 use storage::keyspace::journal::KeyChanges;
 use storage::rdb::writer::FileExtras;
@@ -27,13 +27,13 @@ pub trait SearchAccess {
     fn search_mut(&mut self) -> &mut SearchState;
 }
 
-impl SearchAccess for Core {
+impl SearchAccess for ModuleCore {
     fn search(&self) -> &SearchState {
-        self.indexes.get()
+        self.indexes().get()
     }
 
     fn search_mut(&mut self) -> &mut SearchState {
-        self.indexes.get_mut()
+        self.parts().indexes.get_mut()
     }
 }
 

@@ -2,7 +2,7 @@
 //! and a shard send each other.
 
 use base::resp::{Args, Cursor, Encoded, Error, Protocol, Reply};
-use engine::core::Core;
+use engine::module::ModuleCore;
 use engine::module::scatter_gather::unreadable_message;
 
 use crate::index::Index;
@@ -18,7 +18,7 @@ const SHARD: Shard = Shard { slots: 7, slot_count: base::limits::SLOTS / 2, slot
 
 /// A node that is both the coordinator and the only shard of a request.
 struct Query<'a> {
-    core: &'a Core,
+    core: &'a ModuleCore,
     index: &'a Index,
     begin: TaskConstructor,
     args: Args<'a>,
@@ -32,7 +32,7 @@ struct Query<'a> {
 ///
 /// Fails if the request is invalid, or if either side rejects what it receives.
 pub fn run_in_rounds(
-    core: &Core,
+    core: &ModuleCore,
     args: Args<'_>,
     limit: base::budget::Budget,
     transmit: &mut dyn FnMut(&mut Vec<u8>),
@@ -90,7 +90,7 @@ impl Query<'_> {
     fn finish(&mut self, task: &mut dyn QueryTask) -> Result<(), Error> {
         let changed = DocSet::new();
         let indexes = &self.core.search().indexes;
-        let view = IndexView::new(indexes, self.index.serial, &self.core.keyspace, &changed);
+        let view = IndexView::new(indexes, self.index.serial, self.core.keyspace(), &changed);
         loop {
             self.budget.begin_step(1000);
             let is_done = task.advance(view, &mut self.budget);
@@ -104,7 +104,7 @@ impl Query<'_> {
     fn reply(&self, task: &mut dyn QueryTask) -> Vec<u8> {
         let changed = DocSet::new();
         let indexes = &self.core.search().indexes;
-        let view = IndexView::new(indexes, self.index.serial, &self.core.keyspace, &changed);
+        let view = IndexView::new(indexes, self.index.serial, self.core.keyspace(), &changed);
         let mut out = Reply::default();
         task.reply(view, &mut out);
         Vec::from_iter(out.output.iter()).concat()

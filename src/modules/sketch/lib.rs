@@ -19,9 +19,9 @@ mod pages;
 
 use base::numbers::parse_i64;
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use engine::module::Context;
+use engine::module::Handler;
 
 pub use self::grid::Grid;
 pub use self::pages::{PAGE_BYTES, PagedBytes};
@@ -44,7 +44,7 @@ pub fn size_limit(ctx: &Context<'_>) -> u64 {
     if ctx.client.replays() {
         return BYTES_MAX;
     }
-    BYTES_MAX.min(ctx.core.config.proto_max_bulk_len.min(ctx.room_bytes()) as u64)
+    BYTES_MAX.min(ctx.core.config().proto_max_bulk_len.min(ctx.room_bytes()) as u64)
 }
 
 /// Creates an error without the code ERR, which Redis omits in most errors of these types.
@@ -92,7 +92,7 @@ pub struct CommandFamily {
 
 impl CommandFamily {
     const fn command(self, name: &'static str, arity: i32, handler: Handler) -> Command {
-        Command::new(name, arity, handler)
+        Command::of_module(name, arity, handler)
             .since(self.since, Group::Extension(self.group))
             .complexity(self.complexity)
     }

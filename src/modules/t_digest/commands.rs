@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, of_record, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{reply_fields, wrong_arity};
@@ -70,12 +70,12 @@ fn parse_compression(arg: &[u8]) -> Result<u64, Error> {
 /// Looks up the digest whose key is the argument at `index`.
 fn read_digest<'c>(ctx: &'c mut Context<'_>, index: usize) -> Result<&'c TDigest, Error> {
     let key = ctx.key(index);
-    read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)
+    read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)
 }
 
 fn write_digest<'c>(ctx: &'c mut Context<'_>) -> Result<Option<&'c mut TDigest>, Error> {
     let key = ctx.key(1);
-    write(&mut ctx.core.keyspace, ctx.client.db, &key)
+    write(ctx.core.keyspace_mut(), ctx.client.db, &key)
 }
 
 /// Reports the change of the command's first key, and replies with OK.
@@ -182,7 +182,7 @@ fn union_of(ctx: &Context<'_>, inputs: &[usize], compression: u64) -> Result<TDi
     let mut union = TDigest::new(compression);
 
     for &index in inputs {
-        let record = ctx.core.keyspace.peek_stored(ctx.client.db, &ctx.key(index));
+        let record = ctx.core.keyspace().peek_stored(ctx.client.db, &ctx.key(index));
         let input: &TDigest = of_record(record.ok_or_else(not_found)?)?;
         if !union.has_room_for(input.weight) {
             return Err(overflow());

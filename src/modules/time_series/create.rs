@@ -1,7 +1,7 @@
 //! TS.CREATE and TS.ALTER.
 
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::keyspace::Key;
 
@@ -23,7 +23,7 @@ pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn check_absent(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<(), Error> {
-    match ctx.core.keyspace.lookup_write(ctx.client.db, key) {
+    match ctx.core.keyspace_mut().lookup_write(ctx.client.db, key) {
         Some(_) => Err(tsdb("key already exists")),
         None => Ok(()),
     }
@@ -36,7 +36,7 @@ pub fn parse(ctx: &Context<'_>, options: WriteOptions<'_>) -> Result<Series, Err
     }
 
     let labels = options.labels()?.unwrap_or_default();
-    let settings = options.apply_to(directives::default_settings(&ctx.core.config))?;
+    let settings = options.apply_to(directives::default_settings(ctx.core.config()))?;
     Ok(Series::new(settings, labels))
 }
 
@@ -50,7 +50,7 @@ pub fn store(ctx: &mut Context<'_>, key: &Key<'_>, series: Series) {
             settings.retention_ms,
             settings.encoding_name(),
             settings.format.bytes_max,
-            settings.policy(&ctx.core.config).name(),
+            settings.policy(ctx.core.config()).name(),
             settings.ignore_time_diff_ms,
             settings.ignore_value_diff,
         );
@@ -78,7 +78,7 @@ pub fn alter(ctx: &mut Context<'_>) -> Result<(), Error> {
     series.apply_retention();
     if let Some(labels) = labels {
         series.labels = labels;
-        ctx.core.keyspace.reindex(ctx.client.db, &key);
+        ctx.core.keyspace_mut().reindex(ctx.client.db, &key);
     }
 
     values::changed(ctx, &key, "ts.alter");

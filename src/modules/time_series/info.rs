@@ -1,7 +1,7 @@
 //! TS.INFO.
 
 use base::resp::{Error, Protocol, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::value::Extension;
 
@@ -22,8 +22,8 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let key = ctx.key(1);
     let db = ctx.client.db;
-    values::read::<Series>(&mut ctx.core.keyspace, db, &key).map_err(|_| wrong_type())?;
-    let keyspace = &ctx.core.keyspace;
+    values::read::<Series>(ctx.core.keyspace_mut(), db, &key).map_err(|_| wrong_type())?;
+    let keyspace = ctx.core.keyspace();
     let series = rules::peek(keyspace, db, key.bytes()).ok_or_else(missing_key)?;
     let Series { samples, settings, .. } = series;
 
@@ -47,7 +47,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply.simple("chunkType");
     reply.simple(settings.encoding_name());
     reply.simple("duplicatePolicy");
-    reply.simple(settings.policy(&ctx.core.config).name());
+    reply.simple(settings.policy(ctx.core.config()).name());
     reply.simple("labels");
     crate::reply::labels(reply, &series.labels);
 

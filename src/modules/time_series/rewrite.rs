@@ -7,7 +7,7 @@
 //! whose first byte gives its kind.
 
 use base::resp::{Args, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::value::extension::{Extension, ModuleField, ModuleFields};
 

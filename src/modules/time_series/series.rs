@@ -2,7 +2,7 @@
 
 use base::alloc::{Mover, usable_size};
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::keyspace::Key;
 use storage::value::extension::{Extension, ModuleField, ModuleType, NewKeyIndex};
@@ -65,7 +65,7 @@ impl Series {
 
 /// Looks up a series that must exist, for writing.
 pub fn edit<'c>(ctx: &'c mut Context<'_>, key: &Key<'_>) -> Result<&'c mut Series, Error> {
-    let found = values::write(&mut ctx.core.keyspace, ctx.client.db, key);
+    let found = values::write(ctx.core.keyspace_mut(), ctx.client.db, key);
     found.map_err(|_| errors::wrong_type())?.ok_or_else(errors::missing_key)
 }
 

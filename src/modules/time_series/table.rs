@@ -1,8 +1,8 @@
 //! Declares the commands for time series. `query/table.rs` has the declarations of the queries.
 
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
 use engine::dispatch::linked_keys;
+use engine::module::Handler;
 
 use crate::{GROUP_NAME, create, info, query, rewrite, rules, write};
 
@@ -24,7 +24,7 @@ macro_rules! with_settings {
 
 /// `since` is the RedisTimeSeries version that introduced the command.
 const fn writes(name: &'static str, arity: i32, handler: Handler, since: &'static str) -> Command {
-    let command = Command::new(name, arity, handler).since(since, GROUP).complexity("O(1)");
+    let command = Command::of_module(name, arity, handler).since(since, GROUP).complexity("O(1)");
     command.flags(&[WRITE]).keys(EDITED_KEY)
 }
 
@@ -76,7 +76,7 @@ pub const COMMANDS: &[Command] = &[
     adds("ts.incrby", -3, |ctx| write::increment(ctx, 1.0))
         .summary("Adds to the newest value of a time series.")
         .syntax(with_settings!("key addend:double [TIMESTAMP sample-time]")),
-    Command::new("ts.info", -2, info::info)
+    Command::of_module("ts.info", -2, info::info)
         .summary("Describes a time series.")
         .syntax("key [DEBUG]")
         .since("1.0.0", GROUP)

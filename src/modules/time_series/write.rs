@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use base::budget::Budget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use engine::dispatch::Context;
 use engine::module::values;
+use engine::module::{Context, ModuleParts};
 use storage::keyspace::Key;
 
 use crate::create;
@@ -27,7 +27,7 @@ const UNITS_PER_RULE: usize = 8;
 /// Reports a change of the samples, and wakes the clients that wait for them in TS.READ.
 pub fn samples_changed(ctx: &mut Context<'_>, key: &Key<'_>, event: &'static str) {
     values::changed(ctx, key, event);
-    ctx.core.keyspace.signal_module_ready(ctx.client.db, key);
+    ctx.core.keyspace_mut().signal_module_ready(ctx.client.db, key);
 }
 
 fn parse_timestamp(ctx: &Context<'_>, text: &[u8]) -> Result<u64, Error> {
@@ -115,14 +115,15 @@ impl SampleWriter {
         key: &Key<'_>,
         mut sample: Sample,
     ) -> Result<Option<AddOutcome>, Error> {
-        let found = values::write::<Series>(&mut ctx.core.keyspace, ctx.client.db, key);
+        let ModuleParts { keyspace, config, .. } = ctx.core.parts();
+        let found = values::write::<Series>(keyspace, ctx.client.db, key);
         let Some(mut series) = found.map_err(|_| not_a_series())? else { return Ok(None) };
         if sample.timestamp < series.retention_start() {
             return Err(tsdb("Timestamp is older than retention"));
         }
 
         let settings = series.settings;
-        let policy = self.on_duplicate.unwrap_or_else(|| settings.policy(&ctx.core.config));
+        let policy = self.on_duplicate.unwrap_or_else(|| settings.policy(config));
         let last = series.samples.last();
         if policy == DuplicatePolicy::Last
             && let Some(last) = last
@@ -190,7 +191,7 @@ fn admit_compaction(
     budget: &mut Budget,
     recomputed: &[u64],
 ) -> Result<(), Error> {
-    let record = ctx.core.keyspace.peek(ctx.client.db, key).ok_or_else(missing_key)?;
+    let record = ctx.core.keyspace().peek(ctx.client.db, key).ok_or_else(missing_key)?;
     let series: &Series = values::of_record(record)?;
 
     budget.spend(series.rules().len() * UNITS_PER_RULE)?;
@@ -266,7 +267,7 @@ pub fn madd(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn increment(ctx: &mut Context<'_>, sign: f64) -> Result<(), Error> {
     let key = ctx.key(1);
     let options = WriteOptions::new(ctx.args, 3);
-    let found = values::write::<Series>(&mut ctx.core.keyspace, ctx.client.db, &key);
+    let found = values::write::<Series>(ctx.core.keyspace_mut(), ctx.client.db, &key);
     let found = found.map_err(|_| wrong_type())?;
     let is_new = found.is_none();
     let last = found.and_then(|series| series.samples.last());
@@ -338,7 +339,7 @@ fn check_buckets_retained(
     from: u64,
     to: u64,
 ) -> Result<(), Error> {
-    let keyspace = &ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace();
     let series = rules::peek(keyspace, ctx.client.db, key.bytes()).ok_or_else(missing_key)?;
 
     // Deleting the newest sample reopens the bucket of the last one that remains.

@@ -2,7 +2,7 @@
 
 use base::numbers::parse_f64;
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, read, store, write};
 use sketch::chunks::bad_data;
 use sketch::{
@@ -48,7 +48,7 @@ pub fn reserve(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
 
     let key = ctx.key(1);
-    if ctx.core.keyspace.lookup_write(ctx.client.db, &key).is_some() {
+    if ctx.core.keyspace_mut().lookup_write(ctx.client.db, &key).is_some() {
         return Err(bare_error("TopK: key already exists"));
     }
 
@@ -105,7 +105,7 @@ fn add_and_reply(
     let key = ctx.key(1);
     let mut budget = ctx.budget();
     let sketch: &mut TopK =
-        write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
 
     let expelled = sketch.add(increments, &mut budget)?;
     if !increments.is_empty() {
@@ -128,7 +128,8 @@ pub fn query(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let items = ctx.args.iter_from(2);
     let mut budget = ctx.budget();
-    let sketch: &TopK = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch: &TopK =
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     sketch.heap.charge_searches(items.len(), &mut budget)?;
 
     ctx.client.reply.array(items.len());
@@ -143,7 +144,8 @@ pub fn count(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let items = ctx.args.iter_from(2);
     let mut budget = ctx.budget();
-    let sketch: &TopK = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch: &TopK =
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     sketch.heap.charge_searches(items.len(), &mut budget)?;
     for item in items.clone() {
         sketch.keeper.grid.charge(item, &mut budget)?;
@@ -166,7 +168,8 @@ pub fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
     cursor.end().map_err(|_| bare_error("WITHCOUNT keyword expected"))?;
 
     let key = ctx.key(1);
-    let sketch: &TopK = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch: &TopK =
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     let ranking = sketch.heap.ranking();
 
     let reply = &mut ctx.client.reply;
@@ -182,7 +185,8 @@ pub fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
-    let sketch: &TopK = read(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch: &TopK =
+        read(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     let grid = sketch.keeper.grid;
     let fields = [("k", sketch.heap.size() as u64), ("width", grid.width), ("depth", grid.depth)];
 
@@ -198,7 +202,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let cursor = parse_positive(ctx.args.at(2)).ok_or_else(bad_data)?;
-    let sketch = write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+    let sketch = write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     file::put_chunk(sketch, cursor, ctx.args.at(3))?;
 
     changed(ctx, &key, "topk.loadchunk");
@@ -213,7 +217,7 @@ pub fn loaditem(ctx: &mut Context<'_>) -> Result<(), Error> {
     let fingerprint = parse_word(ctx.args.at(3))?;
     let count = parse_word(ctx.args.at(4))?;
     let sketch: &mut TopK =
-        write(&mut ctx.core.keyspace, ctx.client.db, &key)?.ok_or_else(not_found)?;
+        write(ctx.core.keyspace_mut(), ctx.client.db, &key)?.ok_or_else(not_found)?;
     if position >= sketch.heap.size() {
         return Err(bad_data());
     }

@@ -7,8 +7,8 @@ use base::numbers::{parse_f64, parse_i64};
 use base::resp::cursor::Keyword;
 use base::resp::draws::{self, Draw};
 use base::resp::{Cursor, Error, Protocol, Reply};
-use engine::dispatch::Context;
 use engine::module::values::read;
+use engine::module::{Context, ModuleParts};
 use hnsw::{NodeId, VectorSpace};
 
 use super::filter::FilterExpression;
@@ -27,7 +27,7 @@ const SLICE_UNITS: usize = 200_000;
 /// Looks up the set named by the first argument, and also returns the reply buffer.
 fn open<'c>(ctx: &'c mut Context<'_>) -> Result<(Option<&'c VectorSet>, &'c mut Reply), Error> {
     let key = ctx.key(1);
-    Ok((read(&mut ctx.core.keyspace, ctx.client.db, &key)?, &mut ctx.client.reply))
+    Ok((read(ctx.core.keyspace_mut(), ctx.client.db, &key)?, &mut ctx.client.reply))
 }
 
 /// Calls `describe` to reply about the element named by the second argument. Replies with null if
@@ -155,19 +155,19 @@ pub fn random_members(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(wrong_arity(ctx));
     }
     let key = ctx.key(1);
-    let bytes_max = ctx.client.output_bytes_max(&ctx.core.config);
+    let bytes_max = ctx.client.output_bytes_max(ctx.core.config());
     let (draw, _) = draws::parse(&ctx.args, b"", bytes_max).map_err(|error| match error {
         Error::NotAnInteger => Error::err("COUNT value is not an integer"),
         error => error,
     })?;
 
     let budget = &mut ctx.budget();
+    let ModuleParts { keyspace, rng, .. } = ctx.core.parts();
     let set: Option<&VectorSet> = match draw {
         Draw::Different(0) => None,
-        _ => read(&mut ctx.core.keyspace, ctx.client.db, &key)?,
+        _ => read(keyspace, ctx.client.db, &key)?,
     };
 
-    let rng = &mut ctx.core.rng;
     let reply = &mut ctx.client.reply;
     let mut pick = |set: &VectorSet| rng.below(set.len() as u64) as NodeId;
     match (set, draw) {
@@ -301,7 +301,7 @@ fn resume_similar(ctx: &mut Context<'_>, mut paused: Box<PausedSearch>) -> Resul
         ctx.pause(paused);
     } else {
         // If the key has been deleted meanwhile, this frees all of its elements.
-        ctx.core.reclaimer.drop_later(paused);
+        ctx.core.drop_later(paused);
     }
     outcome.map(drop)
 }

@@ -1,7 +1,7 @@
 //! Declares the commands for vector sets.
 
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use engine::module::Handler;
 
 use super::{GROUP_NAME, read, write};
 
@@ -11,12 +11,14 @@ const READ_KEY: &[KeySpec] = &[KeySpec::key(1, &[RO, ACCESS])];
 const EDITED_KEY: &[KeySpec] = &[KeySpec::key(1, &[RW, ACCESS, UPDATE])];
 
 const fn reads(name: &'static str, arity: i32, handler: Handler) -> Command {
-    let command = Command::new(name, arity, handler).since("8.0.0", GROUP).complexity(COMPLEXITY);
+    let command =
+        Command::of_module(name, arity, handler).since("8.0.0", GROUP).complexity(COMPLEXITY);
     command.flags(&[READONLY]).keys(READ_KEY)
 }
 
 const fn writes(name: &'static str, arity: i32, handler: Handler) -> Command {
-    let command = Command::new(name, arity, handler).since("8.0.0", GROUP).complexity(COMPLEXITY);
+    let command =
+        Command::of_module(name, arity, handler).since("8.0.0", GROUP).complexity(COMPLEXITY);
     command.flags(&[WRITE]).keys(EDITED_KEY)
 }
 

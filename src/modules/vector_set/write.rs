@@ -3,7 +3,7 @@
 use base::budget::Budget;
 use base::resp::cursor::Keyword;
 use base::resp::{Cursor, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{store, write};
 use storage::keyspace::{FreeMode, Key};
 
@@ -173,7 +173,7 @@ pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.budget().spend(links.len() * links::UNITS_PER_BYTE)?;
     }
 
-    let is_new = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+    let is_new = match write(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
         Some(set) => addition.apply(set)?,
         None => {
             let mut set = VectorSet::new(addition.new_settings(&mut ctx.budget())?);
@@ -203,10 +203,10 @@ pub fn set_attributes(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn edit(ctx: &mut Context<'_>, change: &dyn Fn(&mut VectorSet) -> bool) -> Result<(), Error> {
     let key = ctx.key(1);
     let db = ctx.client.db;
-    let mut set = write(&mut ctx.core.keyspace, db, &key)?;
+    let mut set = write(ctx.core.keyspace_mut(), db, &key)?;
     let is_found = set.as_deref_mut().is_some_and(change);
     if set.is_some_and(|set| set.len() == 0) {
-        ctx.core.keyspace.remove(db, &key, FreeMode::Now);
+        ctx.core.keyspace_mut().remove(db, &key, FreeMode::Now);
     }
 
     if is_found {
@@ -217,5 +217,5 @@ fn edit(ctx: &mut Context<'_>, change: &dyn Fn(&mut VectorSet) -> bool) -> Resul
 }
 
 fn changed(ctx: &mut Context<'_>, key: &Key<'_>) {
-    ctx.core.keyspace.report_edit(ctx.client.db, key, None, 1);
+    ctx.core.keyspace_mut().report_edit(ctx.client.db, key, None, 1);
 }

@@ -156,7 +156,7 @@ impl Bus {
     /// Closes the links that the new TLS settings no longer allow, so that a peer that knows only
     /// the old secret is cut off. The cluster then opens new links.
     pub fn on_tls_change(&mut self, core: &mut Core) {
-        let ways = core.certificates.for_bus();
+        let ways = core.certificates().for_bus();
         let refused = self.links.iter().filter(|(_, link)| !link.is_allowed_by(ways));
         for id in refused.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.lose(id, core);
@@ -218,7 +218,7 @@ impl Bus {
     fn poll_lookups(&mut self, core: &mut Core) {
         for (name, lookup) in std::mem::take(&mut self.lookups) {
             let lookup = lookup
-                .map_or_else(|| core.connector.look_up_name(&name), |lookup| Ok(Some(lookup)));
+                .map_or_else(|| core.connector().look_up_name(&name), |lookup| Ok(Some(lookup)));
             let addresses = match lookup {
                 Ok(Some(lookup)) if lookup.is_done() => lookup.join(),
                 Ok(lookup) => {
@@ -246,7 +246,7 @@ impl Bus {
         let has_functions =
             core.scripts.libraries().is_some_and(|libraries| libraries.counts().0 > 0);
         core.with_autopilot(|autopilot, cluster, env| autopilot.cron(has_functions, cluster, env));
-        core.stats.step_measurements(&core.keyspace, &|db, key| core.indexes.bytes_of_key(db, key));
+        core.step_key_measurements();
         self.perform_actions(core);
     }
 
@@ -309,7 +309,7 @@ impl Bus {
     /// Creates a link for an accepted connection. If protected mode applies to the peer, only
     /// transports that authenticate it are allowed.
     fn admit(&mut self, new: AcceptedConnection, core: &mut Core) {
-        let mut ways = core.certificates.for_bus().to_vec();
+        let mut ways = core.certificates().for_bus().to_vec();
         if core.acl.is_protected_from(&core.config, &new.peer) {
             ways.retain(|way| !way.is_plain());
         }
@@ -355,10 +355,10 @@ impl Bus {
             let source = core.config.bind_source_addr.clone();
             let tls = way.tls().cloned();
             let destination = Destination { host: host.into(), port, source, tls };
-            (way.clone(), core.connector.connect(destination, Some(token(id))))
+            (way.clone(), core.connector().connect(destination, Some(token(id))))
         };
-        let attempts = core.certificates.for_bus().iter().map(attempt).collect();
-        self.links.insert(id, BusLink::outgoing(attempts, core.now.ms()));
+        let attempts = core.certificates().for_bus().iter().map(attempt).collect();
+        self.links.insert(id, BusLink::outgoing(attempts, core.now().ms()));
         self.on_queue_change(id, core);
         self.list_ready(id);
     }
@@ -492,11 +492,7 @@ impl Bus {
             core.log_shard_entries();
             let actions =
                 core.cluster.as_mut().map(|cluster| cluster.take_actions()).unwrap_or_default();
-            let requests = core
-                .autopilot
-                .as_mut()
-                .map(|autopilot| autopilot.take_actions())
-                .unwrap_or_default();
+            let requests = core.take_autopilot_actions();
             if actions.is_empty() && requests.is_empty() {
                 return;
             }
@@ -563,7 +559,7 @@ impl Bus {
             }
             ClusterAction::Leave => core.set_role(core.waiting_role(), None),
             ClusterAction::DisownData(shard) => core.replication.disown_data(shard),
-            ClusterAction::BeginTerm => core.tasks.push(Task::BeginTerm),
+            ClusterAction::BeginTerm => core.defer(Task::BeginTerm),
             ClusterAction::RequestAcks => core.replication.request_acks(),
             ClusterAction::UpdateGates => {
                 core.update_gates();
@@ -576,7 +572,7 @@ impl Bus {
             }
             ClusterAction::PauseWrites(None) => {
                 if core.clients.pause_mut().end(PauseBy::Failover) {
-                    core.tasks.push(Task::Unpaused);
+                    core.defer(Task::Unpaused);
                 }
             }
             ClusterAction::Export { id, target, slots } => {
@@ -639,7 +635,7 @@ impl Bus {
         }
         if !saved && core.config.cluster_config_save_behavior == ClusterSaveBehavior::Sync {
             log::error!("Fatal: can't update cluster config file (cluster-config-save-behavior).");
-            core.lifecycle = Lifecycle::Exiting(1);
+            core.set_lifecycle(Lifecycle::Exiting(1));
         }
     }
 

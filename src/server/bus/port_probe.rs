@@ -23,7 +23,7 @@ impl PortProbe {
     pub fn new(node: NodeId, host: &str, port: u16, core: &Core) -> PortProbe {
         let source = core.config.bind_source_addr.clone();
         let destination = Destination { host: host.into(), port, source, tls: None };
-        let connecting = core.connector.connect(destination, Some(PollSource::PortProbe.token()));
+        let connecting = core.connector().connect(destination, Some(PollSource::PortProbe.token()));
         PortProbe { node, connecting, until_ms: clock::now_ms() + CONNECT_MS }
     }
 

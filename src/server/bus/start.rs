@@ -60,7 +60,7 @@ impl SavedState {
         registry: &Registry,
     ) -> io::Result<Box<Bus>> {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
-        let ports = Ports { bus, ..core.ports };
+        let ports = Ports { bus, ..*core.ports() };
         let mut cluster = self.cluster(core, ports)?;
         *cluster.shared_mut() = SharedItems::restored(std::mem::take(&mut self.items));
 
@@ -80,7 +80,7 @@ impl SavedState {
     fn cluster(&mut self, core: &Core, ports: Ports) -> io::Result<Cluster> {
         let settings = cluster_settings(&core.config, ports);
         let rng = Rng::from_entropy();
-        let now_ms = core.now.ms();
+        let now_ms = core.now().ms();
         if !self.text.is_empty() {
             let path = self.file.path().display();
             let cluster = Cluster::from_nodes_conf(&self.text, settings, rng, now_ms);

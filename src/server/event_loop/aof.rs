@@ -10,41 +10,11 @@ use base::io::net::Waker;
 use base::resp::Error;
 use clients::ClientId;
 use engine::core::Core;
-use persistence::aof::{Aof, AofEnv};
-use persistence::snapshot::section::Sections;
+use persistence::aof::Aof;
 
 use super::connections::Connections;
 use super::cron::Cron;
 use super::tasks::reply;
-
-/// Calls a method of [`Aof`] that needs an [`AofEnv`]. Afterwards it updates the durability
-/// settings, because such a method may change whether replies wait for the AOF.
-pub(super) fn with_aof<R>(
-    core: &mut Core,
-    waker: &Waker,
-    call: impl FnOnce(&mut Aof, &mut AofEnv<'_>) -> R,
-) -> R {
-    let replication = &core.replication;
-    let mut env = AofEnv {
-        history: replication.has_history(&core.log).then_some(&replication.history().id),
-        stream_db: replication.stream_db(),
-        config: &core.config,
-        log: &mut core.log,
-        keyspace: &mut core.keyspace,
-        scripts: &mut core.scripts,
-        sections: Sections([&mut core.indexes, &mut core.plugins]),
-        snapshots: &mut core.snapshots,
-        cluster: core.cluster.as_deref_mut(),
-        reclaimer: &core.reclaimer,
-        waker,
-        now: core.now,
-        flush_sleep_us: core.debug.aof_flush_sleep_us,
-    };
-
-    let result = call(&mut core.aof, &mut env);
-    core.configure_durability();
-    result
-}
 
 /// Hands new writes to the AOF. Runs at the end of each iteration, before replies are sent.
 #[inline]
@@ -58,7 +28,7 @@ pub(super) fn feed(core: &mut Core, waker: &Waker, connections: &Connections) {
     let has_requests = !connections.ready().is_empty() || core.durability.has_releasable_clients();
     if !(has_requests && core.aof.collects(&core.log)) {
         let writers = core.durability.take_writers();
-        with_aof(core, waker, |aof, env| aof.feed(writers, env));
+        core.with_aof(waker, |aof, env| aof.feed(writers, env));
     }
 }
 
@@ -72,7 +42,7 @@ pub(super) fn poll_backup(core: &mut Core, waker: &Waker) {
         interrupt_backup(core, waker, "the data was removed");
     }
 
-    with_aof(core, waker, |aof, env| {
+    core.with_aof(waker, |aof, env| {
         if aof.backup.is_at_boundary() {
             aof.feed(0, env);
         }
@@ -83,14 +53,14 @@ pub(super) fn poll_backup(core: &mut Core, waker: &Waker) {
 /// See `persistence::aof::backup::Backup::interrupt`.
 pub(super) fn interrupt_backup(core: &mut Core, waker: &Waker, reason: &str) {
     if core.aof.backup.needs_poll() {
-        with_aof(core, waker, |aof, env| aof.backup.interrupt(reason, env));
+        core.with_aof(waker, |aof, env| aof.backup.interrupt(reason, env));
     }
 }
 
 /// Reports the durations of recent writes and fsyncs to the latency monitor.
 pub(super) fn report_latencies(core: &mut Core) {
     for (event, ms) in core.aof.take_latencies(core.snapshots.purpose().is_some()) {
-        core.stats.latency_event(&core.config, core.now, event, ms);
+        core.stats.latency_event(&core.config, core.now(), event, ms);
     }
 }
 
@@ -98,14 +68,15 @@ pub(super) fn report_latencies(core: &mut Core) {
 pub(super) fn cron(core: &mut Core, waker: &Waker, cron: &Cron) {
     if cron.every(Duration::from_secs(1)) {
         core.aof.tick(&core.config, core.is_replica());
-        core.aof.backup.tick(&core.config, core.now, &core.reclaimer);
+        let now = core.now();
+        core.with_backup(|backup, config, reclaimer| backup.tick(config, now, reclaimer));
     }
-    with_aof(core, waker, Aof::rewrite_if_due);
+    core.with_aof(waker, Aof::rewrite_if_due);
 }
 
 /// BGREWRITEAOF
 pub(super) fn bgrewriteaof_command(core: &mut Core, waker: &Waker, client: ClientId) {
-    let outcome = if with_aof(core, waker, Aof::begin_rewrite) {
+    let outcome = if core.with_aof(waker, Aof::begin_rewrite) {
         Ok("Background append only file rewriting started")
     } else {
         Err(Error::err(

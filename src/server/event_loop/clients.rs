@@ -54,7 +54,7 @@ impl EventLoop {
         let mut tls_left = core.config.max_new_tls_connections_per_cycle;
         while plain_left > 0 && tls_left > 0 {
             let keepalive_s = core.config.tcp_keepalive as u64;
-            let tls = core.certificates.for_clients();
+            let tls = core.certificates().for_clients();
             let Some(accepted) = self.listeners.accept(keepalive_s) else { return };
             let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
             if is_tls {
@@ -83,10 +83,6 @@ impl EventLoop {
 
     /// Advances TLS handshakes for a limited time, because computing their signatures is slow.
     pub(super) fn serve_handshakes(&mut self, core: &mut Core) {
-        if !self.handshakes.has_work() {
-            return;
-        }
-
         let slice = TimeSlice::begin(TLS_HANDSHAKE_SLICE_US);
         while let Some(slot) = self.handshakes.pop_ready() {
             match self.handshakes.advance(core, slot) {
@@ -118,7 +114,7 @@ impl EventLoop {
             self.connections.get(token).is_some_and(|connection| connection.socket.is_peer_closed())
         };
         let gone =
-            core.durability.take_gone_clients(&core.clients, &core.aof, core.now.ms(), is_closed);
+            core.durability.take_gone_clients(&core.clients, &core.aof, core.now().ms(), is_closed);
 
         for &token in &gone {
             self.close(core, token);
@@ -239,8 +235,8 @@ impl EventLoop {
 
         core.stats.connections_received += 1;
         let kind = match new.local {
-            Address::Tcp(at) if core.ports.is_sentinel(at) => ClientKind::Sentinel,
-            Address::Tcp(at) if core.ports.is_standalone(at) => ClientKind::Standalone,
+            Address::Tcp(at) if core.ports().is_sentinel(at) => ClientKind::Sentinel,
+            Address::Tcp(at) if core.ports().is_standalone(at) => ClientKind::Standalone,
             _ => ClientKind::Regular,
         };
         if let Some(token) = self.connections.add(core, &self.registry, new) {
@@ -277,7 +273,7 @@ impl EventLoop {
         if let Some(client) = client {
             core.proxy.forget(&client);
             core.forget_query(client.id);
-            core.replication.forget_client(client.id, core.now.ms());
+            core.replication.forget_client(client.id, core.now().ms());
             if client.is_primary() {
                 self.replicate(core, |replication, env| {
                     replication.on_primary_closed(client.id, env)

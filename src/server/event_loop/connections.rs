@@ -77,7 +77,7 @@ impl Connections {
         }
 
         // Both tables see the same inserts and removals, so they assign the same token.
-        assert_eq!(core.clients.add(core.now.ms()), token);
+        assert_eq!(core.clients.add(core.now().ms()), token);
         if let Some(mut client) = core.clients.take(token) {
             client.fd = socket.stream().descriptor();
             client.peer = peer.to_string().into();
@@ -200,7 +200,7 @@ impl Connections {
 
     /// Adapts the query buffer and the reply buffer of a client to their recent use.
     pub fn fit_buffers(&mut self, core: &mut Core, token: usize) {
-        let now_ms = core.now.ms();
+        let now_ms = core.now().ms();
         let debug = core.debug;
         let Some(client) = core.clients.get_mut(token) else { return };
         if let Some(connection) = self.open.get_mut(token) {

@@ -66,6 +66,7 @@ impl Cron {
     }
 
     /// Time until the next run.
+    #[inline]
     pub fn until_next(&self, in_cluster: bool) -> Duration {
         let next = if in_cluster { self.next.min(self.next_cluster) } else { self.next };
         next.saturating_duration_since(self.now)
@@ -82,6 +83,7 @@ impl Cron {
 
     /// Returns whether a run is due, and if so schedules the next. Skipped jobs are due as soon as
     /// a busy script ends, because another script may follow immediately.
+    #[inline]
     fn take_due(&mut self, has_consistent_data: bool) -> bool {
         self.now = clock::instant();
         let due = self.now >= self.next || (self.has_skipped && has_consistent_data);
@@ -101,6 +103,7 @@ impl Cron {
 }
 
 impl EventLoop {
+    #[inline]
     pub(super) fn run_cron_if_due(&mut self, core: &mut Core) {
         if self.cron.take_due(core.has_consistent_data()) && !core.debug.cron_paused {
             self.run_cron(core);
@@ -122,21 +125,21 @@ impl EventLoop {
         self.cron.set_hz(core);
         self.process.apply(Apply::Watchdog, &core.config);
         self.listeners.retry();
-        core.memory.update_peak(core.now.unix_s());
+        core.memory.update_peak(core.now().unix_s());
 
         if self.cron.every(Duration::from_millis(100)) {
             self.process.sample_system_if_used(core, &self.cron);
-            core.stats.poll_hot_keys(core.now);
+            core.stats.poll_hot_keys(core.now());
             core.sample_disk();
             health::cron(core);
-            core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
+            core.stats.sample_rates(clock::monotonic_us(), core.now().seconds());
             self.process.keep_spare_descriptor();
         }
 
         if self.cron.every(Duration::from_millis(FREE_PAGES_KEPT_MS as u64))
             && let Some(blocks) = alloc::take_freed()
         {
-            core.reclaimer.drop_later(blocks);
+            core.reclaimer().drop_later(blocks);
         }
 
         if self.cron.every(Duration::from_secs(1)) {
@@ -144,8 +147,7 @@ impl EventLoop {
             core.clients.preauth_mut().age_peaks();
             core.memory.poll_draining_sockets();
             core.stats.forget_lost_slots(core.cluster.as_deref());
-            core.certificates
-                .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
+            core.renew_certificates();
             self.http.cron();
             audit_limits::cron(core);
         }
@@ -154,16 +156,15 @@ impl EventLoop {
     /// Runs the jobs that use the dataset, execute commands, or change the node's role.
     fn data_cron(&mut self, core: &mut Core) {
         self.replicate(core, Replication::failover_cron);
-        if core.clients.pause_mut().end_if_over(core.now.ms()) {
+        let now_ms = core.now().ms();
+        if core.clients.pause_mut().end_if_over(now_ms) {
             self.on_pause_end(core);
         }
 
         self.clients_cron(core);
         core.expire_cycle();
         core.expire_idempotent_ids();
-        for index in core.indexes.iter_mut() {
-            index.cron(core.now.ms());
-        }
+        core.run_index_cron();
         core.limit_tracking(None);
         core.clients.free_retired_tracking();
         core.scripts.cache_stats();
@@ -191,7 +192,7 @@ impl EventLoop {
         if self.cron.every(Duration::from_secs(1)) {
             core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
             self.primary_link_cron(core);
-            core.migration.close_idle(core.now.seconds());
+            core.migration.close_idle(core.now().seconds());
         }
         self.replicate(core, Replication::redial_cron);
         if self.cron.every(Duration::from_secs(5)) {
@@ -199,18 +200,22 @@ impl EventLoop {
         }
     }
 
+    #[inline]
     pub(super) fn run_cluster_cron_if_due(&mut self, core: &mut Core) {
-        if let Some(bus) = &mut self.bus
-            && self.cron.take_cluster_due()
-            && !core.debug.cron_paused
-        {
-            core.report_writes();
-            core.report_health();
-            bus.cron(core);
-            core.update_hidden_slots();
-            core.migration.slots.limit_history(&core.config);
-            self.poll_recovery(core);
+        if self.bus.is_some() && self.cron.take_cluster_due() && !core.debug.cron_paused {
+            self.run_cluster_cron(core);
         }
+    }
+
+    #[cold]
+    fn run_cluster_cron(&mut self, core: &mut Core) {
+        let Some(bus) = &mut self.bus else { return };
+        core.report_writes();
+        core.report_health();
+        bus.cron(core);
+        core.update_hidden_slots();
+        core.migration.slots.limit_history(&core.config);
+        self.poll_recovery(core);
     }
 
     /// Checks a subset of the clients, so that each is checked about once per second.
@@ -226,8 +231,8 @@ impl EventLoop {
                 // A client that has just been unblocked is not idle, but waits for its reply.
                 let awaits_reply = client.reply.output.pending() > 0
                     && self.connections[token].socket.is_writable();
-                (client.is_timed_out(&core.config, core.now.ms()) && !awaits_reply)
-                    || has_given_up(client, &self.connections[token], core.now.ms())
+                (client.is_timed_out(&core.config, core.now().ms()) && !awaits_reply)
+                    || has_given_up(client, &self.connections[token], core.now().ms())
             }) {
                 log::debug!("Closing idle client");
                 self.close(core, token);
@@ -263,5 +268,5 @@ fn note_buffers(core: &mut Core, token: usize) {
     let Some(Client { query, reply, .. }) = core.clients.get(token) else { return };
     let input_bytes = query.used + query.free + query.args;
     let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
-    core.stats.note_buffers(buffers, core.now.seconds());
+    core.stats.note_buffers(buffers, core.now().seconds());
 }

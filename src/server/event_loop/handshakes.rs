@@ -69,7 +69,7 @@ impl Handshakes {
 
         let slot = self.open.vacant_key();
         new.socket.register(registry, PollSource::Handshake(slot).token())?;
-        self.open.insert(Handshake { new, since_ms: core.now.ms(), preauth: None });
+        self.open.insert(Handshake { new, since_ms: core.now().ms(), preauth: None });
         self.charge(core, slot);
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Handshakes {
 
     /// Aborts handshakes that have taken too long.
     pub fn time_out(&mut self, core: &mut Core) {
-        let limit_ms = core.now.ms().saturating_sub(TLS_HANDSHAKE_MS);
+        let limit_ms = core.now().ms().saturating_sub(TLS_HANDSHAKE_MS);
         let late = self.open.iter().filter(|(_, open)| open.since_ms < limit_ms);
         for slot in late.map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.end(core, slot);

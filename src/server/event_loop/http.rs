@@ -225,7 +225,7 @@ impl HttpServer {
             }
             let accepted = self.listeners.accept(core.config.tcp_keepalive as u64);
             let establish = |new: AcceptedConnection| {
-                let tls = new.is_on_tls_port.then_some(core.certificates.for_http());
+                let tls = new.is_on_tls_port.then_some(core.certificates().for_http());
                 new.establish(tls)
             };
             match accepted.map(|new| establish(new?)) {

@@ -88,7 +88,7 @@ fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
 /// `core`.
 pub fn bind_special(core: &mut Core) -> io::Result<Vec<Listener>> {
     let config = &core.config;
-    let ports = &mut core.ports;
+    let mut ports = *core.ports();
 
     let wanted = [config.sentinel_port, config.sentinel_tls_port];
     let any = config.startup.any_sentinel_port;
@@ -101,6 +101,8 @@ pub fn bind_special(core: &mut Core) -> io::Result<Vec<Listener>> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
     listeners.append(&mut bind_pair(config, "standalone", wanted, any, &mut ports.standalone)?);
+
+    core.set_special_ports(ports.sentinel, ports.standalone);
     Ok(listeners)
 }
 
@@ -127,7 +129,7 @@ fn bind_pair(
 }
 
 fn is_special(listener: &Listener, core: &Core) -> bool {
-    listener.address().is_some_and(|address| !core.ports.is_ordinary(address))
+    listener.address().is_some_and(|address| !core.ports().is_ordinary(address))
 }
 
 /// Binds the addresses for HTTP and for HTTPS, as far as they have a port.
@@ -266,13 +268,9 @@ pub fn publish(listeners: &[Listener], core: &mut Core) {
 
     let plain = tcp("tcp", false);
     let tls = tcp("tls", true);
-    core.ports.client = plain.as_ref().map_or(0, |listening| listening.port);
-    core.ports.tls = tls.as_ref().map_or(0, |listening| listening.port);
-    core.identity.listeners = [plain, unix, tls].into_iter().flatten().collect();
-
-    if core.ports.has_standalone() {
-        core.clients.use_cluster_wide_ids(&mut core.rng);
-    }
+    let port = plain.as_ref().map_or(0, |listening| listening.port);
+    let tls_port = tls.as_ref().map_or(0, |listening| listening.port);
+    core.set_listeners(port, tls_port, [plain, unix, tls].into_iter().flatten().collect());
 }
 
 /// Formats an address in the syntax of `bind`, where `*` means all addresses.

@@ -23,7 +23,7 @@ use persistence::snapshot::{FileSlice, LoadOptions, remove_leftovers};
 use storage::keyspace::{Conversion, FreeMode};
 
 use super::EventLoop;
-use super::aof::{interrupt_backup, with_aof};
+use super::aof::interrupt_backup;
 use super::snapshot::{save, save_error};
 use super::tasks::answer;
 
@@ -107,7 +107,7 @@ impl EventLoop {
             ));
         }
         if core.config.appendonly {
-            with_aof(core, &self.waker, Aof::create)?;
+            core.with_aof(&self.waker, Aof::create)?;
         }
         self.on_loaded(core, LoadedFrom::Snapshot);
         Ok(())
@@ -175,7 +175,7 @@ impl EventLoop {
         if !begun.inspect_err(|error| log::warn!("{error}")).unwrap_or(false) {
             // The node now has only part of its data, which must not overwrite the files.
             answer(core, Some(client), failure());
-            core.lifecycle = Lifecycle::Exiting(1);
+            core.set_lifecycle(Lifecycle::Exiting(1));
         }
     }
 
@@ -188,7 +188,7 @@ impl EventLoop {
     ) -> io::Result<bool> {
         let options = load_options(core);
         let has_begun =
-            with_aof(core, &self.waker, |aof, env| aof.begin_load(options, policy, reload, env))?;
+            core.with_aof(&self.waker, |aof, env| aof.begin_load(options, policy, reload, env))?;
         self.poll_aof_load(core).map(|()| has_begun)
     }
 
@@ -204,7 +204,7 @@ impl EventLoop {
         let slice = TimeSlice::begin(LOAD_SLICE_US / 2);
         let bytes_max = core.config.loading_process_events_interval_bytes;
         loop {
-            match with_aof(core, &self.waker, |_, env| load.step(env))? {
+            match core.with_aof(&self.waker, |_, env| load.step(env))? {
                 AofLoadStep::Step => {}
                 AofLoadStep::Replay => load.replay(bytes_max, |client, commands| {
                     self.replay_all(core, client, commands)
@@ -276,11 +276,11 @@ impl EventLoop {
 
             let needs_conversion = end_conversion(core);
             if !core.config.preload_file.is_empty() {
-                with_aof(core, &self.waker, |_, env| loaded.adopt_preloaded(env))?;
+                core.with_aof(&self.waker, |_, env| loaded.adopt_preloaded(env))?;
                 core.aof.on_preloaded(&core.config);
                 save_preloaded(core)?;
             } else if needs_conversion {
-                with_aof(core, &self.waker, |_, env| loaded.rewrite(env))?;
+                core.with_aof(&self.waker, |_, env| loaded.rewrite(env))?;
             }
             if let Some(cluster) = &mut core.cluster {
                 cluster.shard_log().note_loaded_offset(loaded.offset);
@@ -289,7 +289,7 @@ impl EventLoop {
                 core.continue_history(position, loaded.selected_db);
                 core.note_data_event(DataEvent::Quiet(loaded.quiet_from..loaded.offset));
             }
-            with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
+            core.with_aof(&self.waker, |aof, env| aof.end_load(loaded, env))?;
             self.on_loaded(core, LoadedFrom::Aof);
             return Ok(());
         };
@@ -299,7 +299,7 @@ impl EventLoop {
                 replication.leave_history("DEBUG LOADAOF has loaded other data", env)
             });
         }
-        with_aof(core, &self.waker, |aof, env| aof.end_load(loaded, env))?;
+        core.with_aof(&self.waker, |aof, env| aof.end_load(loaded, env))?;
         lineage::take_over(core);
 
         // At startup, the loaded commands count as unsaved changes, because the RDB file may lack
@@ -355,9 +355,7 @@ fn load_again(core: &mut Core, how: tasks::Reload) -> io::Result<()> {
         core.with_snapshots(|_, data| data.clear(FreeMode::Now));
     }
     // Keys loaded from a file do not appear in the change journal, so indexes must backfill them.
-    for index in core.indexes.iter_mut() {
-        index.restart_backfill();
-    }
+    core.restart_backfills();
     let options = LoadOptions { replaces: how.merge, ..load_options(core) };
     let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;
     on_file_slice(core, slice);

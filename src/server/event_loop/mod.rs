@@ -131,7 +131,7 @@ impl Node {
     pub fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();
         let has_siblings = self.core.config.startup.has_siblings;
-        let _prefix = has_siblings.then(|| logging::enter_node(self.core.ports.client));
+        let _prefix = has_siblings.then(|| logging::enter_node(self.core.ports().client));
         let _entered = self.event_loop.process.get().map(|process| process.enter_loop(&self.core));
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
     }
@@ -153,7 +153,7 @@ impl Node {
 
     /// Call this between iterations. Returns how long the next one may sleep, or the exit code.
     pub fn next_wait(&mut self) -> ControlFlow<i32, Duration> {
-        if let Lifecycle::Exited(code) = self.core.lifecycle {
+        if let Lifecycle::Exited(code) = *self.core.lifecycle() {
             return ControlFlow::Break(code);
         }
         self.core.stats.note_turn(self.event_loop.turn_started.elapsed_ns());

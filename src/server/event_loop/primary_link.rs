@@ -116,9 +116,10 @@ impl EventLoop {
             ReadOutcome::Bytes(bytes) => {
                 core.stats.net_input_bytes += bytes as u64;
                 core.stats.net_repl_input_bytes += bytes as u64;
-                core.replication.on_primary_input(core.now.ms());
+                let now_ms = core.now().ms();
+                core.replication.on_primary_input(now_ms);
                 if let Some(client) = core.clients.get_mut(token) {
-                    client.active_ms = core.now.ms();
+                    client.active_ms = now_ms;
                     client.traffic.input_bytes += bytes as u64;
                 }
             }
@@ -172,7 +173,7 @@ impl EventLoop {
         let mut rest = &input[..];
         let mut count = 0;
         let mut wants_ack = false;
-        let indexing_max = core.indexes.spent_units() + INDEXING_UNITS_PER_TURN;
+        let indexing_max = core.indexes().spent_units() + INDEXING_UNITS_PER_TURN;
         let stop = loop {
             if let Err(stop) =
                 self.run_primary_batch(core, token, &mut rest, &mut batch, &mut wants_ack)
@@ -180,7 +181,7 @@ impl EventLoop {
                 break stop;
             }
             count += batch.len();
-            if count >= REQUESTS_PER_TURN || core.indexes.spent_units() >= indexing_max {
+            if count >= REQUESTS_PER_TURN || core.indexes().spent_units() >= indexing_max {
                 break Stop::Yield;
             }
         };

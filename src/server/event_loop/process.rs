@@ -68,7 +68,7 @@ impl HostProcess {
     }
 
     pub(super) fn announce_ready(&self, core: &Core) {
-        for listening in &core.identity.listeners {
+        for listening in &core.identity().listeners {
             log::info!("Ready to accept connections {}", listening.name);
         }
         self.notify_supervisor(core, "STATUS=Ready to accept connections\nREADY=1\n");
@@ -136,11 +136,11 @@ impl HostProcess {
         let args = args.args();
         let unit = Unit::new(core, Actor::Client);
         if let Some(client) = core.clients.by_id(client) {
-            core.running.begin(client, &args, &unit);
+            core.running_request().begin(client, &args, &unit);
         }
         if let Some(process) = &self.process {
             process.segfault();
         }
-        core.running.end();
+        core.running_request().end();
     }
 }

@@ -16,7 +16,7 @@ use persistence::aof::Aof;
 use persistence::replication;
 
 use super::EventLoop;
-use super::aof::{hold_reply_for_history, with_aof};
+use super::aof::hold_reply_for_history;
 use super::cron::Cron;
 use super::http::HttpServer;
 use super::listeners::{rebind_all, rebind_http, rebind_tls};
@@ -128,7 +128,7 @@ impl<'a> Reconfiguration<'a> {
                     && succeeds(rebind_tls(self.listeners, self.http, core));
             }
             Apply::Dir => return self.move_cluster_file(core),
-            Apply::AppendOnly => return with_aof(core, self.waker, Aof::apply_appendonly),
+            Apply::AppendOnly => return core.with_aof(self.waker, Aof::apply_appendonly),
             Apply::Hz => self.cron.set_hz(core),
             Apply::MaxMemory => {
                 self.process.sample_system(core, self.cron);
@@ -168,7 +168,7 @@ impl<'a> Reconfiguration<'a> {
     }
 
     fn apply_tls(&mut self, core: &mut Core) -> bool {
-        let applied = core.certificates.configure(&core.config.tls_settings());
+        let applied = core.load_certificates();
         if let (Ok(()), Some(bus)) = (&applied, &mut self.bus) {
             bus.on_tls_change(core);
         }

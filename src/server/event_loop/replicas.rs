@@ -28,7 +28,7 @@ pub(super) fn feed(
             return true;
         }
 
-        let mut unsent = match core.replication.poll_transmit(id, &core.log, core.now.ms()) {
+        let mut unsent = match core.replication.poll_transmit(id, &core.log, core.now().ms()) {
             Ok(Some(unsent)) => unsent,
             Ok(None) => return true,
             Err(_) => return false,
@@ -42,7 +42,7 @@ pub(super) fn feed(
         }
 
         if sent > 0 {
-            core.replication.on_sent(id, sent, core.now.ms());
+            core.replication.on_sent(id, sent, core.now().ms());
             core.stats.net_output_bytes += sent as u64;
             core.stats.net_repl_output_bytes += sent as u64;
             if let Some(client) = core.clients.get_mut(token) {

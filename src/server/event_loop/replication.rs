@@ -16,10 +16,9 @@ use persistence::aof::Aof;
 use persistence::replication::{
     PsyncRequest, Replication, ReplicationAction, ReplicationEnv, SendPhase,
 };
-use persistence::snapshot::section::Sections;
 
 use super::EventLoop;
-use super::aof::{interrupt_backup, with_aof};
+use super::aof::interrupt_backup;
 use super::durability::{forget_changes, refuse_unconfirmed};
 use super::primary_link::{self, send_to_primary};
 use super::replicas::{self, refuse_replica};
@@ -31,30 +30,8 @@ impl EventLoop {
         core: &mut Core,
         call: impl FnOnce(&mut Replication, &mut ReplicationEnv<'_>) -> R,
     ) -> R {
-        let mut env = ReplicationEnv {
-            aof_kept: core.confirmable_offset(),
-            config: &core.config,
-            now: core.now,
-            log: &mut core.log,
-            keyspace: &mut core.keyspace,
-            scripts: &mut core.scripts,
-            sections: Sections([&mut core.indexes, &mut core.plugins]),
-            snapshots: &mut core.snapshots,
-            cluster: core.cluster.as_deref_mut(),
-            stats: &mut core.stats,
-            pause: core.clients.pause(),
-            aof_synced: core.aof.synced_offset(),
-            port: core.ports.client,
-            tls_port: core.ports.tls,
-            connector: &core.connector,
-            tls: core.certificates.for_primary(),
-            reclaimer: &core.reclaimer,
-            waker: &self.waker,
-            actions: Vec::new(),
-        };
-
-        let result = call(&mut core.replication, &mut env);
-        for action in env.actions {
+        let (result, actions) = core.with_replication(&self.waker, call);
+        for action in actions {
             self.perform(core, action);
         }
         result
@@ -84,17 +61,17 @@ impl EventLoop {
             ReplicationAction::StopAofAndLoad => {
                 interrupt_backup(core, &self.waker, "a full sync has replaced the data");
                 recovery::set_corrupt_files_aside(core);
-                with_aof(core, &self.waker, Aof::switch_off);
+                core.with_aof(&self.waker, Aof::switch_off);
                 let options = load_options(core);
                 self.replicate(core, |replication, env| replication.begin_load(options, env));
             }
             ReplicationAction::ForgetChanges => forget_changes(core),
             ReplicationAction::EndFullSync { has_new_rdb_file } => {
-                with_aof(core, &self.waker, |aof, env| aof.on_full_sync(has_new_rdb_file, env))
+                core.with_aof(&self.waker, |aof, env| aof.on_full_sync(has_new_rdb_file, env))
             }
             ReplicationAction::ResumeAof => {
                 recovery::set_corrupt_files_aside(core);
-                if core.config.appendonly && !with_aof(core, &self.waker, Aof::resume) {
+                if core.config.appendonly && !core.with_aof(&self.waker, Aof::resume) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
                 }
             }
@@ -192,10 +169,10 @@ impl EventLoop {
         if drops_data {
             log::warn!("The aborted script has changed keys, so this node needs a full sync.");
             let was_replica = core.is_replica();
-            core.replication.set_role(core.waiting_role(), core.now.ms());
+            core.replication.set_role(core.waiting_role(), core.now().ms());
             self.on_role_change(core, was_replica);
             // The files keep the data from before the script until the full sync has completed.
-            with_aof(core, &self.waker, Aof::switch_off);
+            core.with_aof(&self.waker, Aof::switch_off);
             core.snapshots.cancel_save(&mut core.keyspace);
             self.replicate(core, Replication::remove_data);
         }

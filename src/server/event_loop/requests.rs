@@ -193,7 +193,7 @@ impl EventLoop {
 
     /// Accounts for `n` newly read bytes, and closes the client if its input exceeds the limit.
     fn on_input(&mut self, core: &mut Core, token: usize, n: usize) {
-        let now_ms = core.now.ms();
+        let now_ms = core.now().ms();
         let query_limit = core.config.client_query_buffer_limit;
         core.stats.reads_processed += 1;
         core.stats.net_input_bytes += n as u64;
@@ -239,7 +239,7 @@ impl EventLoop {
         let unsent_bytes =
             core.clients.get(token).map_or(0, |client| client.reply.output.pending());
         let output_max = unsent_bytes + REPLY_BYTES_PER_TURN;
-        let indexing_max = core.indexes.spent_units() + INDEXING_UNITS_PER_TURN;
+        let indexing_max = core.indexes().spent_units() + INDEXING_UNITS_PER_TURN;
 
         let stop = loop {
             let input = &buffer[consumed..];
@@ -252,7 +252,7 @@ impl EventLoop {
             match stop {
                 Some(stop) => break stop,
                 None if request_count >= REQUESTS_PER_TURN => break Stop::Yield,
-                None if core.indexes.spent_units() >= indexing_max => break Stop::Yield,
+                None if core.indexes().spent_units() >= indexing_max => break Stop::Yield,
                 None => {}
             }
         };
@@ -302,12 +302,12 @@ impl EventLoop {
         };
 
         if progress.empty_line {
-            core.replication.on_empty_line(client.id, core.now.ms());
+            core.replication.on_empty_line(client.id, core.now().ms());
         }
         let mut requests = ArrayVec::new();
         self.resolve_batch(core, &client, input, batch, &mut requests);
 
-        core.laps.pause();
+        core.pause_command_timer();
         let table = self.table_of(&client);
         for (index, request) in requests.iter().enumerate() {
             let outcome = if client.is_proxy_client() {
@@ -345,7 +345,7 @@ impl EventLoop {
         core: &mut Core,
         client: Box<Client>,
     ) -> Option<Box<Client>> {
-        let is_idle = core.tasks.is_empty() && !core.keyspace.effects.waiting.has_ready();
+        let is_idle = !core.has_tasks() && !core.keyspace.effects.waiting.has_ready();
         if is_idle && !client.is(ClientFlags::CLOSE_ASAP) {
             return Some(client);
         }
@@ -520,7 +520,7 @@ impl EventLoop {
     /// idle.
     fn pushes_may_wait(&self, core: &Core) -> bool {
         core.clients.has_few_pushes()
-            && core.lifecycle.is_serving()
+            && core.lifecycle().is_serving()
             && self.pushes_waited < WAITING_PUSHES_TURNS_MAX
             && (self.pushes_waited == 0 || !self.events.is_empty())
     }
@@ -550,6 +550,7 @@ impl EventLoop {
 
     /// Writes at most `bytes_max` bytes of the output of a client.
     fn write_output(&mut self, core: &mut Core, token: usize, bytes_max: usize) {
+        let now_ms = core.now().ms();
         let Some(connection) = self.connections.get_mut(token) else { return };
         let is_preauth = connection.preauth.is_some();
 
@@ -581,7 +582,7 @@ impl EventLoop {
         if sent > 0 {
             client.traffic.output_bytes += sent as u64;
             client.held_messages.note_sent(sent);
-            client.active_ms = core.now.ms();
+            client.active_ms = now_ms;
         }
         core.stats.writes_processed += 1;
         core.stats.net_output_bytes += sent as u64;
@@ -636,7 +637,7 @@ impl EventLoop {
 
     fn send_committed_replies(&mut self, core: &mut Core) {
         let count =
-            if core.lifecycle.is_serving() { self.connections.ready().len() } else { usize::MAX };
+            if core.lifecycle().is_serving() { self.connections.ready().len() } else { usize::MAX };
         core.durability.release(&mut core.clients, count, |token| self.connections[token].queued);
         while let Some(token) = core.durability.pop_released() {
             let connection = self.connections.get(token);

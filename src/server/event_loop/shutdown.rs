@@ -28,7 +28,7 @@ use engine::core::{Core, Lifecycle, ShutdownOptions};
 use engine::dispatch::proxy::say_goodbye;
 use persistence::aof::{Aof, AofStatus};
 
-use super::aof::{interrupt_backup, with_aof};
+use super::aof::interrupt_backup;
 use super::snapshot::save;
 use super::tasks::answer;
 use super::{EventLoop, listeners};
@@ -52,9 +52,9 @@ impl EventLoop {
         }
 
         let mut asked = ShutdownOptions::default();
-        if let Lifecycle::WaitingForReplicas { options, .. } = core.lifecycle {
+        if let Lifecycle::WaitingForReplicas { options, .. } = *core.lifecycle() {
             asked = options;
-            core.lifecycle = Lifecycle::Running;
+            core.set_lifecycle(Lifecycle::Running);
         }
         self.shutdown(core, ShutdownOptions { force: true, now: true, failover: false, ..asked });
     }
@@ -77,16 +77,17 @@ impl EventLoop {
     /// keeps running instead, until its supervisor loses patience and kills it.
     pub(super) fn repeat_postponed_shutdown(&mut self, core: &mut Core) {
         if core.aof.status() != AofStatus::WaitingForBase
-            && let Some(options) = core.postponed_shutdown.take()
+            && let Some(options) = core.take_postponed_shutdown()
         {
             self.shutdown_for_signal(core, options);
         }
     }
 
     fn shutdown_for_signal(&mut self, core: &mut Core, options: ShutdownOptions) {
-        core.lifecycle.schedule_shutdown(options);
+        core.schedule_shutdown(options);
         self.poll_shutdown(core);
-        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_consistent_data()
+        if matches!(core.lifecycle(), Lifecycle::ShutdownScheduled(_))
+            && !core.has_consistent_data()
         {
             log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
         }
@@ -95,11 +96,11 @@ impl EventLoop {
     /// Shuts down after this iteration, or once the replicas have caught up. If the shutdown fails,
     /// the node keeps running.
     fn shutdown(&mut self, core: &mut Core, options: ShutdownOptions) {
-        if core.lifecycle.is_shutting_down() {
+        if core.lifecycle().is_shutting_down() {
             return;
         }
         if waits_for_script(core, options) {
-            core.lifecycle.schedule_shutdown(options);
+            core.schedule_shutdown(options);
             return;
         }
 
@@ -121,8 +122,8 @@ impl EventLoop {
             return;
         }
 
-        let until_ms = core.now.ms() + timeout_ms;
-        core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
+        let until_ms = core.now().ms() + timeout_ms;
+        core.set_lifecycle(Lifecycle::WaitingForReplicas { options, offset, until_ms });
         core.replication.request_acks();
         core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
         core.update_expire_mode();
@@ -139,10 +140,10 @@ impl EventLoop {
         if core.debug.cron_paused {
             return;
         }
-        if let Some(options) = core.lifecycle.take_scheduled() {
+        if let Some(options) = core.take_scheduled_shutdown() {
             self.shutdown(core, options);
         }
-        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = core.lifecycle
+        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = *core.lifecycle()
             && has_waited(core, options, offset, until_ms)
             && !waits_for_readers(core, options, offset, until_ms)
             && !waits_for_script(core, options)
@@ -154,9 +155,9 @@ impl EventLoop {
     /// Saves and marks the node as exiting, or cancels the shutdown if saving fails. Replicas that
     /// have not reached `offset` are logged.
     fn finish_shutdown(&mut self, core: &mut Core, options: ShutdownOptions, offset: u64) {
-        core.replication.log_lagging(offset, core.now.ms());
+        core.replication.log_lagging(offset, core.now().ms());
         if self.save_before_exit(core, options) {
-            core.lifecycle = Lifecycle::Exiting(0);
+            core.set_lifecycle(Lifecycle::Exiting(0));
             return;
         }
         log::warn!("Errors trying to shut down the server. Check the logs for more information.");
@@ -171,8 +172,8 @@ impl EventLoop {
         if let Some(cluster) = &mut core.cluster {
             cluster.with_role(|role, _| role.cancel_shutdown());
         }
-        if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
-            core.lifecycle = Lifecycle::Running;
+        if let Lifecycle::WaitingForReplicas { .. } = *core.lifecycle() {
+            core.set_lifecycle(Lifecycle::Running);
             self.end_pause(core, PauseBy::Shutdown);
         }
 
@@ -204,7 +205,7 @@ impl EventLoop {
             if !self.exits_despite(core, "Writing initial AOF", options.force || ends_script) {
                 if options.is_from_signal {
                     log::warn!("The server will shut down when the AOF has been written.");
-                    core.postponed_shutdown = Some(options);
+                    core.postpone_shutdown(options);
                 }
                 return false;
             }
@@ -215,13 +216,13 @@ impl EventLoop {
         let is_hurried = options.force && options.nosave;
         let may_lose_aof = options.force || options.nosave;
         if !is_hurried
-            && !with_aof(core, &self.waker, |aof, env| aof.repair(has_consistent_data, env))
+            && !core.with_aof(&self.waker, |aof, env| aof.repair(has_consistent_data, env))
             && !self.exits_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
         {
             return false;
         }
 
-        with_aof(core, &self.waker, Aof::cancel_rewrite);
+        core.with_aof(&self.waker, Aof::cancel_rewrite);
         self.save_final_snapshot(core, options)
             || self.exits_despite(core, "Error trying to save the DB", options.force)
     }
@@ -240,7 +241,7 @@ impl EventLoop {
 
     /// Writes and fsyncs the AOF synchronously, then sends the held replies that this commits.
     pub(super) fn finish_aof(&mut self, core: &mut Core) {
-        with_aof(core, &self.waker, Aof::finish);
+        core.with_aof(&self.waker, Aof::finish);
         self.release_held(core);
     }
 
@@ -326,6 +327,7 @@ impl EventLoop {
 /// Starts handing the slots over to a replica, if that is wanted and possible. Returns whether a
 /// handover is in progress.
 fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
+    let now_ms = core.now().ms();
     // Nodes with quorum replication or with `cluster-seeds` hand over without being asked to.
     let is_default = core.quorum().replicas_to_ack() > 0 || !core.config.cluster_seeds.is_empty();
     let is_wanted = options.failover || (is_default && !options.now);
@@ -340,7 +342,7 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
     } else if core.config.shutdown_timeout == 0 {
         warn_of_no_handover("shutdown-timeout is 0");
     } else {
-        cluster.with_role(|role, _| role.begin_handover(core.now.ms()));
+        cluster.with_role(|role, _| role.begin_handover(now_ms));
     }
     cluster.role().is_handing_over()
 }
@@ -349,7 +351,7 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
 #[cold]
 fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
     let replicas = core.replication.nodes_by_offset();
-    let now_ms = core.now.ms();
+    let now_ms = core.now().ms();
     let is_late = now_ms >= until_ms;
     let Some(cluster) = &mut core.cluster else {
         return is_late || core.replication.all_have(offset);
@@ -375,7 +377,7 @@ fn waits_for_readers(core: &Core, options: ShutdownOptions, offset: u64, until_m
     let started_ms = until_ms.saturating_sub(u64::from(core.config.shutdown_timeout) * 1000);
     !options.now
         && !core.is_replica()
-        && core.now.ms() < started_ms + READER_WAIT_MS
+        && core.now().ms() < started_ms + READER_WAIT_MS
         && core.plugins[FEED].reads.readers.any_behind(offset)
 }
 

@@ -11,7 +11,6 @@ use persistence::replication::Replication;
 use persistence::snapshot::{EndedSnapshot, SnapshotOutcome, SnapshotPurpose};
 
 use super::EventLoop;
-use super::aof::with_aof;
 use super::tasks::{answer, reply};
 
 /// The reply to a failed save, as in Redis. The reason is in the server log.
@@ -37,6 +36,7 @@ impl EventLoop {
 
     /// Runs once per iteration. Resumes the clients that a snapshot has postponed, and handles the
     /// end of a snapshot.
+    #[inline]
     pub(super) fn poll_snapshot(&mut self, core: &mut Core) {
         if core.snapshots.release_clients() {
             self.resume_postponed(core);
@@ -60,16 +60,19 @@ impl EventLoop {
 
         match ended.purpose {
             SnapshotPurpose::Base => {
-                let is_serving = core.lifecycle.is_serving();
-                with_aof(core, &self.waker, |aof, env| aof.on_base_ended(ended, is_serving, env));
+                let is_serving = core.lifecycle().is_serving();
+                core.with_aof(&self.waker, |aof, env| aof.on_base_ended(ended, is_serving, env));
             }
-            SnapshotPurpose::Backup => core.aof.backup.on_base_ended(ended, &core.reclaimer),
+            SnapshotPurpose::Backup => {
+                core.with_backup(|backup, _, reclaimer| backup.on_base_ended(ended, reclaimer))
+            }
             SnapshotPurpose::ReplicaStream(..) => {
                 self.replicate(core, |replication, env| replication.on_stream_end(is_complete, env))
             }
             SnapshotPurpose::Slots if core.plugins[FEED].reader.is_snapshotting() => {
                 let hz = core.hz();
-                core.plugins[FEED].reader.on_snapshot_end(is_complete, hz, core.now.ms());
+                let now_ms = core.now().ms();
+                core.plugins[FEED].reader.on_snapshot_end(is_complete, hz, now_ms);
             }
             SnapshotPurpose::Slots => {
                 core.with_migrations(|migrations, env| migrations.on_snapshot_end(is_complete, env))
@@ -96,7 +99,7 @@ impl EventLoop {
     pub(super) fn snapshot_cron(&mut self, core: &mut Core) {
         core.keyspace.mark_revealed_keys_dirty();
         let due =
-            core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now.seconds());
+            core.snapshots.due_save_point(&core.config, core.keyspace.dirty, core.now().seconds());
         if let Some(point) = due
             && !core.lacks_data()
         {
@@ -109,7 +112,7 @@ impl EventLoop {
         let is_awaited = core.replication.awaits_snapshot()
             || core.aof.awaits_snapshot()
             || core.aof.backup.awaits_snapshot()
-            || core.snapshots.is_reserved(core.now.seconds());
+            || core.snapshots.is_reserved(core.now().seconds());
         core.snapshots.set_awaited(is_awaited);
     }
 }
@@ -126,7 +129,7 @@ pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
 /// save counts as failed, and the result is false.
 fn supersede_aof(core: &mut Core, changes: u64) -> bool {
     let waker = core.snapshots.waker().clone();
-    let marked = with_aof(core, &waker, |aof, env| aof.on_snapshot_saved(changes, env));
+    let marked = core.with_aof(&waker, |aof, env| aof.on_snapshot_saved(changes, env));
     let Err(error) = marked else { return true };
 
     log::warn!("{error}");

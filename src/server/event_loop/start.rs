@@ -8,8 +8,7 @@ use std::thread::JoinHandle;
 
 use base::alloc::Account;
 use base::hash;
-use base::io::net::{Connector, Listener, Listeners, Poll, PollSource, Waker};
-use base::io::reclaimer::Reclaimer;
+use base::io::net::{Listener, Listeners, Poll, PollSource, Waker};
 use base::io::{clock, worker};
 use config::Config;
 use engine::core::{Core, Now};
@@ -145,24 +144,22 @@ impl Node {
 
         let mut core = Core::new(config, table.full_names(), PLUGINS, now);
         users::create(&mut core, table, items)?;
-        core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
-        core.connector = Connector::new(registry.clone(), waker.clone());
+        let executable = process.as_ref().map(Process::executable).unwrap_or_default();
+        core.attach(registry.clone(), waker.clone(), executable)?;
 
         bound.append(&mut listeners::bind_special(&mut core)?);
         listeners::publish(&bound, &mut core);
         let listeners = Listeners::new(bound, &registry, PollSource::Listener)?;
         let join = |saved: SavedState| {
-            let bound = listeners::bind_bus(&core.config, core.ports)?;
+            let bound = listeners::bind_bus(&core.config, *core.ports())?;
             saved.join(&mut core, bound, &registry)
         };
         let bus = saved.map(join).transpose()?;
 
-        core.certificates.configure(&core.config.tls_settings()).map_err(|error| {
+        core.load_certificates().map_err(|error| {
             io::Error::new(io::ErrorKind::InvalidInput, format!("Failed to configure TLS: {error}"))
         })?;
         begin_role(&mut core);
-        core.snapshots.set_waker(waker.clone());
-        core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
 
         let event_loop = EventLoop {
             cron: Cron::new(&core),
@@ -202,7 +199,7 @@ impl Node {
 
     /// Returns the addresses that are bound now.
     pub fn addresses(&self) -> ListenAddresses {
-        let ports = self.core.ports;
+        let ports = self.core.ports();
         let bound = || self.event_loop.listeners.all().iter().filter_map(Listener::address);
 
         ListenAddresses {

@@ -29,7 +29,7 @@ use persistence::replication::Replication;
 use persistence::snapshot::Snapshots;
 use proxy::Proxy;
 
-use super::aof::{self, with_aof};
+use super::aof;
 use super::cron::Cron;
 use super::http::HttpServer;
 use super::{EventLoop, migration, shutdown};
@@ -137,7 +137,7 @@ fn poll_aof(event_loop: &mut EventLoop, core: &mut Core) {
     }
 
     let has_held_replies = core.durability.has_uncommitted_turns();
-    if with_aof(core, &event_loop.waker, |aof, env| aof.poll(has_held_replies, env)) {
+    if core.with_aof(&event_loop.waker, |aof, env| aof.poll(has_held_replies, env)) {
         event_loop.resume_postponed(core);
     }
     aof::report_latencies(core);
@@ -213,7 +213,11 @@ impl Subsystem<EventLoop> for Clients {
                 // During a busy script, dispatch refuses all commands that use keys or functions.
                 turn.always(serve_clients);
                 turn.always(EventLoop::accept_waiting);
-                turn.always(EventLoop::serve_handshakes);
+                turn.always(|event_loop, core| {
+                    if event_loop.handshakes.has_work() {
+                        event_loop.serve_handshakes(core);
+                    }
+                });
             }
             Phase::Resume => turn.unless_busy(answer_blocked),
             Phase::Notify => turn.unless_busy(|_, core| core.send_messages_of_turn()),
@@ -225,6 +229,7 @@ impl Subsystem<EventLoop> for Clients {
 
 /// Serves the connections that are ready. All sockets are read before the first request runs,
 /// which makes better use of the CPU caches.
+#[inline]
 fn serve_clients(event_loop: &mut EventLoop, core: &mut Core) {
     if core.awaits_users() {
         event_loop.connections.park_clients(core);
@@ -236,7 +241,7 @@ fn serve_clients(event_loop: &mut EventLoop, core: &mut Core) {
     }
 
     for _ in 0..count {
-        if !core.lifecycle.is_serving() {
+        if !core.lifecycle().is_serving() {
             return;
         }
         let Some(token) = event_loop.connections.pop_ready() else { return };
@@ -246,6 +251,7 @@ fn serve_clients(event_loop: &mut EventLoop, core: &mut Core) {
 
 /// Replies to blocked commands that have timed out, and to WAIT once enough replicas have
 /// acknowledged.
+#[inline]
 fn answer_blocked(event_loop: &mut EventLoop, core: &mut Core) {
     if core.clients.deadline_count() > 0 {
         blocked::time_out(core, event_loop.table, clock::now_ms());
@@ -290,6 +296,7 @@ impl Subsystem<EventLoop> for Modules {
     }
 }
 
+#[inline]
 fn poll_modules(event_loop: &mut EventLoop, core: &mut Core) {
     if paused::has_work(core) {
         paused::resume_some(core, event_loop.table);
@@ -316,13 +323,18 @@ impl Subsystem<EventLoop> for Cluster {
                 // During a busy script, the cluster answers pings and postpones the rest.
                 turn.always(serve_bus);
             }
-            Phase::Reconfigure => turn.unless_busy(EventLoop::apply_cluster_changes),
+            Phase::Reconfigure => turn.unless_busy(|event_loop, core| {
+                if event_loop.bus.is_some() {
+                    event_loop.apply_cluster_changes(core);
+                }
+            }),
             Phase::Commit => turn.always(flush_bus),
             _ => {}
         }
     }
 }
 
+#[inline]
 fn serve_bus(event_loop: &mut EventLoop, core: &mut Core) {
     if let Some(bus) = &mut event_loop.bus {
         bus.serve(core);
@@ -330,6 +342,7 @@ fn serve_bus(event_loop: &mut EventLoop, core: &mut Core) {
     }
 }
 
+#[inline]
 fn flush_bus(event_loop: &mut EventLoop, core: &mut Core) {
     if let Some(bus) = &mut event_loop.bus {
         bus.flush(core);
@@ -431,6 +444,7 @@ impl Subsystem<EventLoop> for Memory {
     }
 }
 
+#[inline]
 fn close_large_clients(event_loop: &mut EventLoop, core: &mut Core) {
     core.limit_clients(None);
     core.relieve_memory(0, None);
@@ -439,14 +453,14 @@ fn close_large_clients(event_loop: &mut EventLoop, core: &mut Core) {
 
 /// Frees the part of the write log that is no longer needed, and hands deleted values to the
 /// lazy-free thread.
+#[inline]
 fn release_memory(core: &mut Core) {
     core.release_log(core.aof.needed_offset());
-    let garbage = core.keyspace.effects.bin.take();
-    if !garbage.is_empty() {
-        core.reclaimer.drop_later(garbage);
+    if let Some(garbage) = core.keyspace.effects.bin.take() {
+        core.reclaimer().drop_later(garbage);
     }
     if let Some(blocks) = alloc::take_surplus(core.memory.budget().limit_bytes) {
-        core.reclaimer.drop_later(blocks);
+        core.reclaimer().drop_later(blocks);
     }
 }
 

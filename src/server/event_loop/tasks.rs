@@ -1,7 +1,7 @@
 //! Performs the tasks that command handlers defer to the event loop, right after the request.
 //!
 //! A handler has access only to the `Core`. For work that needs sockets or the whole loop, such as
-//! closing a client or rebinding a port, it pushes a [`Task`] onto `core.tasks`.
+//! closing a client or rebinding a port, it queues a [`Task`] with `Core::defer`.
 
 use base::resp::Error;
 use base::text::strerror;
@@ -21,17 +21,17 @@ impl EventLoop {
     /// left to do.
     #[inline]
     pub(super) fn run_tasks(&mut self, core: &mut Core) {
-        core.laps.pause();
-        if !core.tasks.is_empty() || core.keyspace.effects.waiting.has_ready() {
+        core.pause_command_timer();
+        if core.has_tasks() || core.keyspace.effects.waiting.has_ready() {
             self.run_tasks_now(core);
         }
     }
 
     #[inline(never)]
     fn run_tasks_now(&mut self, core: &mut Core) {
-        while !core.lifecycle.has_ended() {
-            while !core.tasks.is_empty() {
-                for task in std::mem::take(&mut core.tasks) {
+        while !core.lifecycle().has_ended() {
+            while core.has_tasks() {
+                for task in core.take_tasks() {
                     self.run_task(core, task);
                 }
             }

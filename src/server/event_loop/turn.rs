@@ -25,7 +25,7 @@ impl EventLoop {
     /// Starts loading the dataset. Loading continues in the following iterations.
     pub(super) fn start(&mut self, core: &mut Core) -> io::Result<()> {
         self.process.sample_system(core, &self.cron);
-        core.memory.update_peak(core.now.unix_s());
+        core.memory.update_peak(core.now().unix_s());
         self.process.announce_start(core);
         self.begin_load(core)?;
         self.turn_started = CycleClock::now();
@@ -82,15 +82,15 @@ impl EventLoop {
             turn.unless_busy(|_, core| check_invariants(core));
         }
 
-        if let Lifecycle::Exiting(code) = core.lifecycle {
+        if let Lifecycle::Exiting(code) = *core.lifecycle() {
             self.finish(core);
-            core.lifecycle = Lifecycle::Exited(code);
+            core.set_lifecycle(Lifecycle::Exited(code));
         }
     }
 
     /// Returns how long the next iteration may sleep while waiting for events.
     pub(super) fn timeout(&self, core: &Core) -> Duration {
-        if core.tasks.is_empty() { sleep_limit(self, core) } else { Duration::ZERO }
+        if core.has_tasks() { Duration::ZERO } else { sleep_limit(self, core) }
     }
 
     /// Passes each event of the last poll to the owner of its socket.
@@ -160,13 +160,13 @@ impl EventLoop {
     }
 }
 
+#[inline]
 fn wake_cluster(core: &mut Core, cycles: CycleClock) {
+    let now = core.now();
     let Some(cluster) = &mut core.cluster else { return };
-    cluster.wake(core.now.ms());
+    cluster.wake(now.ms());
 
-    if cluster.role().has_members()
-        && core.durability.pause_detector.has_missed_time(core.now, cycles)
-    {
+    if cluster.role().has_members() && core.durability.pause_detector.has_missed_time(now, cycles) {
         log::info!("The clocks have jumped apart, so this machine may have been paused.");
         cluster.with_role(|role, cx| role.distrust_lease(cx));
     }
@@ -198,15 +198,16 @@ impl LoopServices for EventLoop {
 impl dispatch::EventLoop for EventLoop {
     fn turn_inside_script(&mut self, core: &mut Core) {
         core.report_writes();
-        if !core.lifecycle.has_ended()
+        if !core.lifecycle().has_ended()
             && let Err(error) = self.turn(core, Duration::ZERO)
         {
             log::debug!("Can't poll for events while a script runs: {error}");
         }
 
         let is_replaced = core.is_replaced_while_busy();
+        let has_ended = core.lifecycle().has_ended();
         let Some(script) = &mut core.scripts.running else { return };
-        if core.lifecycle.has_ended() {
+        if has_ended {
             script.killed = Some(KillReason::Exit);
         } else if is_replaced {
             script.killed = Some(KillReason::Replaced);
@@ -215,11 +216,11 @@ impl dispatch::EventLoop for EventLoop {
 
     fn turn_beside_script(&mut self, core: &mut Core, may_wait: bool) {
         let timeout = if may_wait { self.timeout(core) } else { Duration::ZERO };
-        if !core.lifecycle.has_ended()
+        if !core.lifecycle().has_ended()
             && let Err(error) = self.turn(core, timeout)
         {
             log::error!("{error}");
-            core.lifecycle = Lifecycle::Exited(1);
+            core.set_lifecycle(Lifecycle::Exited(1));
         }
     }
 

@@ -112,7 +112,7 @@ fn find_command<'a>(table: &'a Table, args: &OwnedArgs) -> Option<&'a Registered
 /// Refuses a visitor who could not connect as a client, because clients need a certificate that it
 /// has not presented, or access to the Unix socket.
 fn check_client_port(core: &Core, peer: &HttpPeer) -> Result<(), HttpResponse> {
-    let ports = core.ports;
+    let ports = core.ports();
     let lacks_certificate =
         core.config.tls_auth_clients == TlsAuthClients::Yes && peer.certificate_names.is_none();
     if ports.client != 0 || (ports.tls != 0 && !lacks_certificate) {
@@ -137,7 +137,7 @@ fn check_authorization(
     let user = core.acl.authenticate(&name, &password);
     if user.is_none() {
         // An entry of ACL LOG needs a client, so this creates a client without a connection.
-        let mut client = Client::new(ClientId(0), Client::UNCONNECTED, core.now.ms());
+        let mut client = Client::new(ClientId(0), Client::UNCONNECTED, core.now().ms());
         client.peer = peer.address.clone().into();
         core.log_denied(&client, Actor::Client, DenialReason::Auth, b"HTTP", Some(&name));
     }

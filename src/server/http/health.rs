@@ -41,7 +41,7 @@ pub fn readiness(core: &Core) -> HttpResponse {
         locks_out_clients(core).then(|| {
             ("tls", Err("no client can connect, because a certificate is invalid".into()))
         }),
-        core.lifecycle
+        core.lifecycle()
             .is_shutting_down()
             .then(|| ("shutdown", Err("the node is shutting down".into()))),
     ];
@@ -86,12 +86,12 @@ fn data(core: &Core) -> Result<String, String> {
 /// Whether all client ports need TLS, and a certificate has expired or is not valid yet. All nodes
 /// may share that, but none of them could serve a new connection anyway.
 fn locks_out_clients(core: &Core) -> bool {
-    let [standalone_port, standalone_tls_port] = core.ports.standalone;
-    let has_plain_port = core.ports.client != 0 || standalone_port != 0;
-    let has_tls_port = core.ports.tls != 0 || standalone_tls_port != 0;
+    let [standalone_port, standalone_tls_port] = core.ports().standalone;
+    let has_plain_port = core.ports().client != 0 || standalone_port != 0;
+    let has_tls_port = core.ports().tls != 0 || standalone_tls_port != 0;
     has_tls_port
         && !has_plain_port
-        && !core.certificates.validities().admit_clients(core.now.unix_s())
+        && !core.certificates().validities().admit_clients(core.now().unix_s())
 }
 
 /// Whether other nodes may have newer cluster-wide settings (users, directives, libraries).
@@ -146,12 +146,12 @@ fn forwarding(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     let problem = core.proxy.paths().unreachable_owner(cluster)?;
 
-    let issues = core.autopilot.as_ref()?.health_issues().iter();
+    let issues = core.autopilot()?.health_issues().iter();
     let issues = issues.filter(|issue| issue.kind == HealthIssueKind::OwnerUnreachable);
     let affected: Vec<_> = issues.filter_map(|issue| issue.node).collect();
     let running = cluster.nodes().values().filter(|node| !node.is(NodeFlags::FAILING)).count();
 
-    Some(if !core.ports.has_standalone() || !affected.contains(&cluster.me().id) {
+    Some(if !core.ports().has_standalone() || !affected.contains(&cluster.me().id) {
         Ok(problem)
     } else if 2 * affected.len() > running {
         Ok(format!("{problem}, but most nodes have such a problem"))
@@ -202,7 +202,7 @@ fn missing_redundancy(core: &Core) -> Option<&'static str> {
     let cluster =
         core.cluster.as_deref().filter(|cluster| cluster.routing().state() == ClusterState::Ok)?;
     let Some(primary) = cluster.nodes().my_primary() else {
-        let is_needed = core.autopilot.as_ref()?.is_needed_as_replica(cluster, clock::now_ms());
+        let is_needed = core.autopilot()?.is_needed_as_replica(cluster, clock::now_ms());
         return is_needed.then_some("a shard lacks a node, and this spare has no copy yet");
     };
     if !cluster.peers().is_reachable(primary) || primary.inbound.is_none() {

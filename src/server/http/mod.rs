@@ -40,7 +40,7 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
     match request::parse(input) {
         ParsedRequest::Incomplete => HttpAnswer::Incomplete,
         ParsedRequest::Refused(response) => {
-            let response = response.closing().sealed(core.now, false);
+            let response = response.closing().sealed(core.now(), false);
             HttpAnswer::Ready { consumed: input.len(), response }
         }
         ParsedRequest::Complete(request, consumed) => {
@@ -48,7 +48,7 @@ pub fn answer(core: &mut Core, table: &Table, peer: &HttpPeer, input: &[u8]) -> 
                 Ok(response) | Err(response) => response,
             };
             let response = if request.keeps_alive { response } else { response.closing() };
-            HttpAnswer::Ready { consumed, response: response.sealed(core.now, request.is_head) }
+            HttpAnswer::Ready { consumed, response: response.sealed(core.now(), request.is_head) }
         }
     }
 }
@@ -88,10 +88,8 @@ fn respond(
             visitor.require("cluster shards")?;
             visitor.require("cluster info")?;
             let response = views::nodes(&visitor, request);
-            if visitor.may_run(views::AUTOPILOT)
-                && let Some(autopilot) = &mut core.autopilot
-            {
-                autopilot.request_overview();
+            if visitor.may_run(views::AUTOPILOT) {
+                core.request_autopilot_overview();
             }
             Ok(response)
         }
@@ -120,5 +118,5 @@ pub fn protected(core: &Core) -> HttpResponse {
     let message = "Redis is in protected mode: without a password for the default user, only \
                    clients of the same machine may connect. Set a password, or set \
                    protected-mode to no.\n";
-    HttpResponse::text(403, message).closing().sealed(core.now, false)
+    HttpResponse::text(403, message).closing().sealed(core.now(), false)
 }

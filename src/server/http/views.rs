@@ -94,7 +94,7 @@ pub fn nodes(visitor: &Visitor<'_>, request: &HttpRequest<'_>) -> HttpResponse {
 
     let from = request.number("from").unwrap_or(0);
     let may_see_all = visitor.may_run(AUTOPILOT);
-    let overview = match &core.autopilot {
+    let overview = match core.autopilot() {
         Some(autopilot) if may_see_all => Some(autopilot.overview()),
         _ => None,
     };
@@ -130,7 +130,8 @@ pub fn nodes(visitor: &Visitor<'_>, request: &HttpRequest<'_>) -> HttpResponse {
 
     let mut migrations = Vec::new();
     if visitor.may_run("cluster getslotmigrations") {
-        migrations.extend(core.migration.slots.running().map(|job| migration(job, core.now.ms())));
+        migrations
+            .extend(core.migration.slots.running().map(|job| migration(job, core.now().ms())));
     }
     fields["migrations"] = migrations.into();
 
@@ -150,12 +151,12 @@ fn autopilot(core: &Core, may_see_all: bool) -> AutopilotView {
         health_issues: None,
         events: None,
     };
-    let (Some(autopilot), true) = (&core.autopilot, may_see_all) else { return view };
+    let (Some(autopilot), true) = (core.autopilot(), may_see_all) else { return view };
 
     let issues: Vec<&HealthIssue> = autopilot.health_issues().iter().collect();
     view.health_issues = Some(health_issues(&issues));
 
-    let skew = core.now.skew();
+    let skew = core.now().skew();
     let events = autopilot.events().rev().take(EVENTS_MAX);
     view.events =
         Some(events.map(|event| json!([skew.to_unix_ms(event.at_ms), event.text])).collect());

@@ -189,7 +189,7 @@ impl Report {
 
     /// Writes the node's state: INFO, the clients, the running request and the configuration.
     fn node(&mut self, core: &Core) {
-        let (client, args, unit) = core.running.addresses();
+        let (client, args, unit) = core.running_request().addresses();
         // SAFETY: `client`, `args` and `unit` are valid from the beginning of the request to its
         // end. At the end, `client` is set to null.
         let running = unsafe { client.as_ref().map(|client| (client, &*args, &*unit)) };

@@ -158,7 +158,7 @@ impl Bench {
         let args = OwnedArgs::from_parts(words.iter().copied());
         let request = execute::Request::new(&self.core, table(), args.args());
         execute::process(&mut self.core, &mut self.client, table(), None, &request);
-        self.core.tasks.clear();
+        self.core.take_tasks();
 
         // A slow command makes the node read the real clock, which would expire every TTL.
         self.core.set_now(Now::at(FROZEN_UNIX_US));

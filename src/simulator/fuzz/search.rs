@@ -2,6 +2,7 @@
 
 use base::budget::{Budget, UNITS_PER_MS};
 use base::resp::OwnedArgs;
+use engine::core::ModuleCore;
 
 use super::Seeds;
 use super::amplified::expand;
@@ -82,7 +83,12 @@ pub fn search_rounds(input: &[u8]) -> bool {
     let words = Vec::from_iter(line.split(' ').map(|word| word.replace('\t', " ")));
     let args = OwnedArgs::from_parts(words.iter().map(String::as_bytes));
     let limit = Budget::new(100 * UNITS_PER_MS, 8 << 20);
-    let reply = search::testing::run_in_rounds(&bench.core, args.args(), limit, &mut corrupt);
+    let reply = search::testing::run_in_rounds(
+        ModuleCore::of(&bench.core),
+        args.args(),
+        limit,
+        &mut corrupt,
+    );
     assert!(reply.is_ok() || !edits.is_empty(), "{line}: {reply:?}");
     reply.is_ok()
 }

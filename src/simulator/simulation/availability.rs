@@ -157,7 +157,7 @@ impl Writer {
         let explains =
             |&(kind, count): &(&str, usize)| count > 0 && explanations(refusal).contains(&kind);
         let reports = |server: &Node| {
-            let autopilot = server.core.autopilot.as_ref();
+            let autopilot = server.core.autopilot();
             autopilot.is_some_and(|pilot| pilot.health_issues().counts().iter().any(explains))
         };
         self.nodes.deployed().into_iter().any(|node| self.nodes.look(node, reports) == Some(true))

@@ -12,6 +12,7 @@ use base::io::simulated;
 use base::numbers::parse_f64;
 use base::rng::Rng;
 use engine::core::Core;
+use engine::core::ModuleCore;
 use json::document::Document;
 use search::SearchAccess;
 use search::index::Index;
@@ -217,7 +218,7 @@ fn compare_indexes(core: &Core) -> Result<(), String> {
     if core.keyspace.effects.journal.has_pending() {
         return Ok(());
     }
-    for index in core.search().indexes.iter().filter(is_compared) {
+    for index in ModuleCore::of(core).search().indexes.iter().filter(is_compared) {
         let document = |id| {
             (index.documents.get(id).expect("a key").key.to_vec(), index.postings.number(0, id))
         };

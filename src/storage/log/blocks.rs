@@ -294,7 +294,14 @@ impl Blocks {
     }
 
     /// Frees the bytes before `offset`, as far as that is cheap.
+    #[inline] // called in every event-loop iteration, and most nodes have nothing in their log
     pub fn release(&mut self, offset: u64) {
+        if !self.blocks.is_empty() || !self.open.is_empty() {
+            self.release_bytes(offset);
+        }
+    }
+
+    fn release_bytes(&mut self, offset: u64) {
         while let Some(block) = self.blocks.front().filter(|block| block.end() <= offset) {
             self.blocks_memory -= block.memory;
             self.blocks.pop_front();

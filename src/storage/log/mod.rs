@@ -235,6 +235,7 @@ impl Log {
     }
 
     /// Frees the blocks whose bytes are all before `offset`.
+    #[inline]
     pub fn release(&mut self, offset: u64) {
         let needed = self.backup.as_ref().map_or(u64::MAX, |backup| backup.drained_to);
         self.blocks.release(offset.min(needed));

@@ -236,6 +236,7 @@ impl Leaders {
 
     /// Makes `term` the newest term of `shard`.
     pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>, out: &mut Outbox) {
+        debug_assert!(Some(term) >= self.term_of(shard), "the term of a shard never goes back");
         self.records.change(SaveUrgency::Sync).entry(shard).or_default().term = Some(term);
         self.note_epoch(Epoch(term.epoch));
         out.mark(Todo::UPDATE_STATE | Todo::SHARD | Todo::LEADERS);

@@ -5,7 +5,7 @@ use base::budget::{Budget, OverBudget};
 use base::long_double::LongDouble;
 use base::numbers::parse_f64;
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use storage::data::listpack::Element;
 
 use super::{Scan, ScanStep, stored_text};

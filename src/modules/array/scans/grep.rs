@@ -3,7 +3,7 @@
 use base::budget::{Budget, OverBudget};
 use base::glob;
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use memchr::memmem::Finder;
 use storage::data::listpack::Element;
 

@@ -6,7 +6,7 @@
 
 use base::budget::{Budget, OverBudget};
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use storage::data::listpack::Element;
 
 use super::{Scan, ScanStep};

@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 use base::budget::{Budget, OverBudget, UNITS_PER_MS};
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use storage::data::listpack::Element;
 
 use crate::Array;
@@ -135,6 +135,6 @@ fn resume(ctx: &mut Context<'_>, mut running: Box<RunningScan>) -> Result<(), Er
         Err(over) => Err(over.into()),
     };
     // If the key has been deleted meanwhile, this frees all of its elements.
-    ctx.core.reclaimer.drop_later(running);
+    ctx.core.drop_later(running);
     result
 }

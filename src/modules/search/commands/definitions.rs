@@ -8,12 +8,10 @@ use std::collections::BTreeSet;
 
 use base::resp::{Error, Reply};
 use config::acl::Access;
-use engine::dispatch::{Context, sharing, standby};
+use engine::module::Context;
 use engine::module::scatter_gather::parts_of;
-use storage::keyspace::FreeMode;
-use storage::keyspace::events::EventClass;
 
-use super::{check_permissions, find_index, index_of, missing_index};
+use super::{check_permissions, documents, find_index, index_of, missing_index};
 use crate::catalog::{CatalogEdit, CatalogKind, CatalogName, SYNUPDATE, take_words};
 use crate::index::{IndexLayout, IndexSerial};
 use crate::schema::IndexFlags;
@@ -35,11 +33,11 @@ fn change(
         None => out.ok(),
     };
 
-    let is_cluster = ctx.core.keyspace.is_cluster();
+    let is_cluster = ctx.core.keyspace().is_cluster();
     if is_cluster && ctx.client.must_obey() {
         // The command is being replayed from a rewritten AOF. Ignore it, because the cluster-wide
         // items are more recent. A new node has no items, so its AOF is from a standalone server.
-        if ctx.core.keyspace.conversion != storage::keyspace::Conversion::Forbidden {
+        if ctx.core.keyspace().conversion != storage::keyspace::Conversion::Forbidden {
             let name = ctx.command.full_name;
             log::warn!("Ignoring {name} in the AOF. Define the index again in the cluster.");
         }
@@ -47,23 +45,19 @@ fn change(
         return Ok(());
     }
 
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     if is_cluster {
-        return sharing::run_for_slot(
-            ctx,
-            sharing::slot_of_db(ctx.core, ctx.client.db),
-            |ctx, out| {
-                let (edits, number) = plan(ctx)?;
-                // Validate each text before it is published to the other nodes.
-                for (name, text) in &edits {
-                    if let Some(text) = text {
-                        IndexLayout::of_entry(name, text)?;
-                    }
+        return ctx.share_definitions(|ctx, out| {
+            let (edits, number) = plan(ctx)?;
+            // Validate each text before it is published to the other nodes.
+            for (name, text) in &edits {
+                if let Some(text) = text {
+                    IndexLayout::of_entry(name, text)?;
                 }
-                reply(number, out);
-                Ok(shared_items::values(edits))
-            },
-        );
+            }
+            reply(number, out);
+            Ok(shared_items::values(edits))
+        });
     }
 
     let (edits, number) = plan(ctx)?;
@@ -72,8 +66,8 @@ fn change(
     for (name, text) in &edits {
         ctx.core.search_mut().indexes.define(name, text.as_deref())?;
     }
-    ctx.core.update_indexes(Some(ctx.client));
-    ctx.core.keyspace.dirty += 1;
+    ctx.update_indexes();
+    ctx.core.keyspace_mut().dirty += 1;
     ctx.propagate_anyway();
     reply(number, &mut ctx.client.reply);
     Ok(())
@@ -117,7 +111,7 @@ pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     // SKIPINITIALSCAN is ignored in a cluster, because a node cannot know which of its keys are
     // older than the index.
-    if !ctx.core.keyspace.is_cluster() && ctx.core.config.build_indexes {
+    if !ctx.core.keyspace().is_cluster() && ctx.core.config().build_indexes {
         let serial = find_index(ctx, 1, Access::READ)?;
         let index = ctx.core.search_mut().indexes.edit(serial);
         if index.layout().definition.flags.contains(IndexFlags::SKIPINITIALSCAN) {
@@ -196,7 +190,7 @@ pub fn dropindex(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.search_mut().queries.take(ctx.client.id.0);
     let gathered = ctx.take_shard_replies();
-    standby::check_writable(ctx.core)?;
+    ctx.check_writable()?;
     let serial = find_index(ctx, 1, Access::all())?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
 
@@ -209,8 +203,8 @@ fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
         ParkedCommand::Deletion(begun) if begun != serial => {
             return Err(Error::err("The name has passed to another index. Some keys are deleted"));
         }
-        ParkedCommand::Nothing if ctx.core.keyspace.is_cluster() && !ctx.is_shard() => {
-            sharing::check_ready(ctx, sharing::slot_of_db(ctx.core, ctx.client.db))?;
+        ParkedCommand::Nothing if ctx.core.keyspace().is_cluster() && !ctx.is_shard() => {
+            ctx.check_may_share_definitions()?;
         }
         _ => {}
     }
@@ -249,13 +243,9 @@ fn delete_some(
     let ids = (index.postings.all() - index.hidden()).into_iter().take(KEYS_PER_STEP);
     let names: Vec<_> = ids.filter_map(|id| Some(index.documents.get(id)?.key.to_vec())).collect();
     for name in &names {
-        let key = ctx.core.keyspace.key(name);
-        let db = ctx.client.db;
-        ctx.core.keyspace.remove(db, &key, FreeMode::Lazily);
-        ctx.core.keyspace.report_change(db, &key, (EventClass::GENERIC, "del"), 1);
-        ctx.propagate(&[b"UNLINK", name]);
+        documents::unlink(ctx, &ctx.core.keyspace().key(name));
     }
-    ctx.core.announce_changes(Some(ctx.client));
+    ctx.announce_changes();
 
     let is_done = names.len() < KEYS_PER_STEP;
     Ok(is_done.then_some(()))
@@ -263,7 +253,7 @@ fn delete_some(
 
 /// FT._LIST
 pub fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     let in_db = ctx.core.search().indexes.iter().filter(|index| index.name.db == ctx.client.db);
     let may_read = |layout: &IndexLayout| {
         layout.prefixes().all(|prefix| ctx.may_use_prefix(prefix, Access::READ))
@@ -442,7 +432,7 @@ fn edit_dictionary(
 
 /// FT.DICTDUMP dictionary
 pub fn dictdump(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     let terms = ctx
         .core
         .search()

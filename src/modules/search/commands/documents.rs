@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use ::commands::strings::delete;
 use base::resp::{Error, Reply};
 use config::acl::Access;
-use engine::dispatch::Context;
-use storage::keyspace::FreeMode;
+use engine::module::Context;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{FreeMode, Key};
 
 use super::{find_index, index_of};
 use crate::index::{DocumentSource, ValueForm};
@@ -28,7 +28,7 @@ pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {
     out.array(ctx.args.len() - 2);
     for at in 2..ctx.args.len() {
         let key = ctx.key(at);
-        let keyspace = &mut ctx.core.keyspace;
+        let keyspace = ctx.core.keyspace_mut();
         keyspace.expire_fields_to_read(db, &key);
         let clock_ms = keyspace.field_clock();
 
@@ -73,11 +73,20 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     options.end()?;
     find_index(ctx, 1, Access::READ)?;
 
-    let existed = delete(ctx, &ctx.key(2), FreeMode::Lazily);
-    if existed {
-        // A consumer of the change feed may replay this where the index does not exist.
-        ctx.propagate(&[b"UNLINK", ctx.args.at(2)]);
-    }
+    let existed = unlink(ctx, &ctx.key(2));
     ctx.client.reply.int(existed.into());
     Ok(())
+}
+
+/// Deletes a key, and returns whether it existed. It is propagated as UNLINK, because a consumer of
+/// the change feed may replay it where the index does not exist.
+pub(super) fn unlink(ctx: &mut Context<'_>, key: &Key<'_>) -> bool {
+    let db = ctx.client.db;
+    let keyspace = ctx.core.keyspace_mut();
+    let existed = keyspace.remove(db, key, FreeMode::Lazily);
+    if existed {
+        keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
+        ctx.propagate(&[b"UNLINK", key.bytes()]);
+    }
+    existed
 }

@@ -10,11 +10,11 @@ mod rounds;
 mod settings;
 
 use base::resp::Error;
-use config::acl::{Access, DenialReason};
-use engine::core::Core;
-use engine::dispatch::Context;
-use engine::dispatch::command::Handler;
+use config::acl::Access;
 use engine::dispatch::declare::*;
+use engine::module::Context;
+use engine::module::Handler;
+use engine::module::ModuleCore;
 pub use queries::adapt_request;
 
 use crate::index::{Index, IndexLayout, IndexSerial};
@@ -25,7 +25,7 @@ use crate::{GROUP_NAME, SearchAccess};
 /// Finds the index named by the argument at position `at`. Fails if it does not exist, or if the
 /// user lacks `access` to its keys.
 fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<IndexSerial, Error> {
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     let index = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(at));
     let index = index.ok_or_else(|| missing_index(ctx, at))?;
     let serial = index.serial;
@@ -35,7 +35,7 @@ fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<IndexS
     Ok(serial)
 }
 
-fn index_of(core: &Core, serial: IndexSerial) -> &Index {
+fn index_of(core: &ModuleCore, serial: IndexSerial) -> &Index {
     core.search().indexes.get(serial).expect("the running command has found the index")
 }
 
@@ -59,20 +59,14 @@ fn check_permissions(
     let Some(prefix) = layout.prefixes().find(|prefix| !ctx.may_use_prefix(prefix, access)) else {
         return Ok(());
     };
-    ctx.core.log_denied(
-        ctx.client,
-        ctx.unit.actor,
-        DenialReason::Key,
-        &[prefix, b"*"].concat(),
-        None,
-    );
+    ctx.log_denied_keys(&[prefix, b"*"].concat());
     Err(error("NOPERM User does not have the required permissions to query the index"))
 }
 
 const SINCE: &str = "8.0.0";
 
 const fn command(name: &'static str, arity: i32, handler: Handler) -> Command {
-    Command::new(name, arity, handler).since(SINCE, Group::Extension(GROUP_NAME))
+    Command::of_module(name, arity, handler).since(SINCE, Group::Extension(GROUP_NAME))
 }
 
 /// Declares a command that reads an index or the catalog.
@@ -96,7 +90,8 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .syntax("pattern")
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT]),
-    command("ft.config|set", 4, settings::set)
+    Command::new("ft.config|set", 4, settings::set)
+        .since(SINCE, Group::Extension(GROUP_NAME))
         .audited(Audit::ALL)
         .summary("Sets a search configuration option.")
         .syntax("option value")

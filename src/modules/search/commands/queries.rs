@@ -12,8 +12,10 @@ use base::resp::{Args, Cursor, Error, OwnedArgs};
 use clients::Client;
 use cluster::{NodeId, NodeIndex};
 use config::acl::Access;
-use engine::core::Core;
-use engine::dispatch::{Command, Context, proxy};
+use engine::dispatch::Command;
+use engine::module::Context;
+use engine::module::ModuleCore;
+use engine::module::scatter_gather::single_shard_error;
 
 use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;
@@ -119,15 +121,15 @@ fn start(ctx: &mut Context<'_>, begin: TaskConstructor, began_ms: u64) -> Result
 }
 
 fn setup<'c>(ctx: &'c mut Context<'_>, serial: IndexSerial, role: QueryRole) -> TaskSetup<'c> {
-    let seed = ctx.core.rng.next_u64();
+    let seed = ctx.core.parts().rng.next_u64();
     TaskSetup {
         index: index_of(ctx.core, serial),
         catalog: ctx.core.search().indexes.catalog(),
         queries: &ctx.core.search().queries,
         role,
         protocol: ctx.client.query_protocol(),
-        default_dialect: directives::DEFAULT_DIALECT.value(&ctx.core.config) as u8,
-        results_max: directives::MAX_SEARCH_RESULTS.value(&ctx.core.config),
+        default_dialect: directives::DEFAULT_DIALECT.value(ctx.core.config()) as u8,
+        results_max: directives::MAX_SEARCH_RESULTS.value(ctx.core.config()),
         seed,
     }
 }
@@ -266,7 +268,7 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
     }
 
     let indexes = &ctx.core.search().indexes;
-    let keyspace = &ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace();
     let protocol = ctx.client.query_protocol();
     let out = &mut ctx.client.reply;
     let client_protocol = std::mem::replace(&mut out.protocol, protocol);
@@ -274,7 +276,7 @@ fn reply(ctx: &mut Context<'_>, mut job: QueryJob) -> Result<(), Error> {
         Profile::begin_reply(out);
     }
     job.task.reply(IndexView::new(indexes, job.serial, keyspace, &DocSet::new()), out);
-    match (&mut job.budget.profile, &ctx.core.cluster) {
+    match (&mut job.budget.profile, ctx.core.cluster()) {
         (Some(profile), Some(cluster)) if is_shard => {
             out.bulk(&profile.take_encoded(cluster.me().id.as_bytes()));
         }
@@ -329,18 +331,18 @@ fn node_bits(id: &NodeId) -> u64 {
     xxhash_rust::xxh3::xxh3_64(id.as_bytes()) >> (u64::BITS - NODE_BITS)
 }
 
-fn is_query_memory_full(core: &Core) -> bool {
+fn is_query_memory_full(core: &ModuleCore) -> bool {
     kept_query_bytes(core) > query_bytes_max(core)
 }
 
-fn new_cursor_id(core: &mut Core, serial: IndexSerial) -> Result<u64, Error> {
+fn new_cursor_id(core: &mut ModuleCore, serial: IndexSerial) -> Result<u64, Error> {
     if is_query_memory_full(core) || core.search().queries.cursors_of(serial) >= info::CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
     }
 
-    let node = core.cluster.as_ref().map_or(0, |cluster| node_bits(&cluster.me().id));
+    let node = core.cluster().map_or(0, |cluster| node_bits(&cluster.me().id));
     loop {
-        let id = (node << RANDOM_BITS) | core.rng.below(1 << RANDOM_BITS);
+        let id = (node << RANDOM_BITS) | core.parts().rng.below(1 << RANDOM_BITS);
         if id != 0 && core.search().queries.cursor(id).is_none() {
             return Ok(id);
         }
@@ -350,7 +352,7 @@ fn new_cursor_id(core: &mut Core, serial: IndexSerial) -> Result<u64, Error> {
 /// Returns the node that holds a cursor, if that is another node and the request can be forwarded
 /// to it. This is needed because behind a load balancer, each read may arrive at a different node.
 fn node_of_cursor(ctx: &Context<'_>, id: u64) -> Option<NodeIndex> {
-    let cluster = ctx.core.cluster.as_deref()?;
+    let cluster = ctx.core.cluster()?;
     let has_cursor = |node: &NodeId| node_bits(node) == id >> RANDOM_BITS;
     let may_forward = ctx.is_coordinator() && ctx.may_block() && !ctx.client.is_link();
     if !may_forward || has_cursor(&cluster.me().id) {
@@ -364,7 +366,7 @@ fn node_of_cursor(ctx: &Context<'_>, id: u64) -> Option<NodeIndex> {
 fn take_cursor(ctx: &mut Context<'_>, missing: &str) -> Result<Option<QueryJob>, Error> {
     let id = parse_u64(ctx.args.at(3)).ok_or_else(|| error("Bad cursor ID"))?;
     if let Some(node) = node_of_cursor(ctx, id) {
-        proxy::forward_to(ctx, node);
+        ctx.forward_to(node);
         return Ok(None);
     }
 
@@ -385,7 +387,7 @@ pub fn cursor_read(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     // The rows may have to come from the shards. Failing now leaves the cursor intact.
     if ctx.is_coordinator() && !ctx.may_block() {
-        return Err(proxy::single_shard_error(ctx.command));
+        return Err(single_shard_error(ctx.command));
     }
 
     let mut args = ctx.cursor(4);

@@ -10,8 +10,8 @@ use base::io::clock;
 use base::resp::{Encoded, Error};
 use bytes::Bytes;
 use config::acl::Access;
-use engine::core::Core;
-use engine::dispatch::Context;
+use engine::module::Context;
+use engine::module::ModuleCore;
 use engine::module::scatter_gather::{is_message_rejected, parts_of, unreadable_message};
 
 use super::queries::{name_position, new_job, restart_or_fail, run_slice};
@@ -25,7 +25,7 @@ use crate::{ParkedCommand, QueryJob, SearchAccess, scheduling};
 
 /// Starts the first round of a request.
 pub fn start(ctx: &mut Context<'_>, begin: TaskConstructor) -> Result<(), Error> {
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     if ctx.may_block() && ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1)).is_some() {
         let serial = find_index(ctx, 1, Access::READ)?;
         if let Ok(job) = new_job(ctx, serial, begin, without_results()) {
@@ -42,7 +42,7 @@ pub fn start_after_asking(
     begin: TaskConstructor,
     replies: Vec<Vec<u8>>,
 ) -> Result<(), Error> {
-    ctx.core.update_indexes(Some(ctx.client));
+    ctx.update_indexes();
     checked_parts(ctx, 1, replies)?;
     start_with(ctx, begin, Strategy::Rounds)
 }
@@ -196,7 +196,7 @@ pub fn serve(
 ) -> Result<(), Error> {
     let round = Round::decode(message).ok_or_else(unreadable_message)?;
     let serial = find_index(ctx, name_position(begin), Access::READ)?;
-    let cluster = ctx.core.cluster.as_deref().expect("only a cluster has shards");
+    let cluster = ctx.core.cluster().expect("only a cluster has shards");
     let shard = Shard {
         slots: ctx.shard_slots().expect("only a shard has a message"),
         slot_count: cluster.slots().count_of(cluster.myself()),
@@ -231,10 +231,10 @@ pub fn serve(
 }
 
 /// Keeps a job that has sent a batch, for as long as its coordinator renews it.
-pub fn keep_shard_cursor(core: &mut Core, id: u64, mut job: QueryJob) {
+pub fn keep_shard_cursor(core: &mut ModuleCore, id: u64, mut job: QueryJob) {
     job.is_shard_cursor = true;
     // The rows that the job has allocated now belong to the link.
     job.budget.limit.set_measured_bytes(job.estimated_bytes());
-    let lease_ms = LEASE_MS_MIN.max(core.config.cluster_node_timeout.saturating_mul(2));
+    let lease_ms = LEASE_MS_MIN.max(core.config().cluster_node_timeout.saturating_mul(2));
     core.search_mut().queries.keep_shard_cursor(id, job, clock::now_ms(), lease_ms);
 }

@@ -4,7 +4,8 @@ use ::commands::config::set_directives;
 use base::glob;
 use base::resp::Error;
 use config::Directive;
-use engine::dispatch::Context;
+use engine::dispatch;
+use engine::module::Context;
 
 use crate::directives;
 use crate::schema::arguments::error;
@@ -46,7 +47,7 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
     for (option, directive) in found.clone() {
         out.keyed();
         out.bulk(option.as_bytes());
-        out.bulk(&ctx.core.config.get(directive.name).expect("the directive exists"));
+        out.bulk(&ctx.core.config().get(directive.name).expect("the directive exists"));
     }
     out.end(map, found.count());
     Ok(())
@@ -64,13 +65,14 @@ pub fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
         for text in [&option, "Description", directive.description, "Value"] {
             out.simple(text);
         }
-        out.bulk(&ctx.core.config.get(directive.name).expect("the directive exists"));
+        out.bulk(&ctx.core.config().get(directive.name).expect("the directive exists"));
     }
     Ok(())
 }
 
-/// FT.CONFIG SET option value
-pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
+/// FT.CONFIG SET option value. This is CONFIG SET under another name, so it needs the context of a
+/// built-in command.
+pub fn set(ctx: &mut dispatch::Context<'_>) -> Result<(), Error> {
     let found =
         options().find(|(option, _)| option.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
     let (_, directive) = found.ok_or_else(|| error("Invalid option"))?;

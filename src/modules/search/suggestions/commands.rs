@@ -2,7 +2,7 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values::{changed, read, store, write};
 
 use super::TEXT_BYTES_MAX;
@@ -48,7 +48,7 @@ pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     // As in Redis, these add nothing, although they create the key.
     let is_ignored = text.is_empty() || score == 0.0;
-    let length = match write::<SuggestionTree>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+    let length = match write::<SuggestionTree>(ctx.core.keyspace_mut(), ctx.client.db, &key)? {
         Some(tree) if is_ignored => {
             ctx.client.reply.int(tree.len() as i64);
             return Ok(());
@@ -87,7 +87,7 @@ pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
 pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
     let text = ctx.args.at(2);
-    let tree = write::<SuggestionTree>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let tree = write::<SuggestionTree>(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     let is_removed = text.len() <= TEXT_BYTES_MAX && tree.is_some_and(|tree| tree.remove(text));
     if is_removed {
         changed(ctx, &key, "ft.sugdel");
@@ -99,7 +99,7 @@ pub fn del(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.SUGLEN key
 pub fn len(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(1);
-    let tree = read::<SuggestionTree>(&mut ctx.core.keyspace, ctx.client.db, &key)?;
+    let tree = read::<SuggestionTree>(ctx.core.keyspace_mut(), ctx.client.db, &key)?;
     ctx.client.reply.int(tree.map_or(0, SuggestionTree::len) as i64);
     Ok(())
 }
@@ -150,7 +150,7 @@ pub fn get(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let budget = &mut ctx.budget();
     let reply = &mut ctx.client.reply;
-    let Some(tree) = read::<SuggestionTree>(&mut ctx.core.keyspace, ctx.client.db, &key)? else {
+    let Some(tree) = read::<SuggestionTree>(ctx.core.keyspace_mut(), ctx.client.db, &key)? else {
         reply.null();
         return Ok(());
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base::budget::OverBudget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 
 use super::options::{Grammar, QueryOptions, RangeQuery, wrong_arity};
@@ -25,7 +25,7 @@ fn find<'c>(
 ) -> Result<(&'c Series, Option<Sample>), Error> {
     let db = ctx.client.db;
     let key = ctx.key(argument);
-    let keyspace = &mut ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace_mut();
     if !wants_latest {
         return Ok((existing(keyspace.lookup_read(db, &key))?, None));
     }

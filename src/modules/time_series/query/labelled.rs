@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use base::budget::OverBudget;
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 
 use super::options::{Grammar, Grouping, QueryOptions, RangeQuery, ShownLabels, wrong_arity};
 use super::rows::Rows;

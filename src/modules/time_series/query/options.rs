@@ -5,7 +5,7 @@
 
 use base::numbers::{parse_f64, parse_i64};
 use base::resp::{Cursor, Error};
-use engine::dispatch::Context;
+use engine::module::Context;
 
 use crate::aggregate::{Aggregator, Buckets};
 use crate::errors::tsdb;

@@ -3,7 +3,7 @@
 use base::numbers::parse_i64;
 use base::resp::{Error, OwnedArgs};
 use clients::client::Deadline;
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::values;
 use storage::keyspace::waiting::WaitFor;
 
@@ -32,7 +32,7 @@ pub fn read(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut wait = Wait::parse_options(ctx)?;
 
     let key = ctx.key(1);
-    let series = values::read::<Series>(&mut ctx.core.keyspace, ctx.client.db, &key);
+    let series = values::read::<Series>(ctx.core.keyspace_mut(), ctx.client.db, &key);
     let last = series.map_err(|_| wrong_type())?.and_then(|series| series.samples.last());
     wait.from = match ctx.args.at(TIMESTAMP_ARGUMENT) {
         b"-" => 0,
@@ -89,7 +89,7 @@ impl Wait {
     /// Continues after a change of the key, or at the deadline.
     pub fn resume(mut self, ctx: &mut Context<'_>) -> Result<(), Error> {
         let key = ctx.key(1);
-        let series = values::read::<Series>(&mut ctx.core.keyspace, ctx.client.db, &key);
+        let series = values::read::<Series>(ctx.core.keyspace_mut(), ctx.client.db, &key);
         let is_removed = !matches!(series, Ok(Some(_)));
         let is_due = matches!(self.deadline, Deadline::At(end_ms) if end_ms <= ctx.now_ms());
         if is_removed || is_due {
@@ -99,7 +99,7 @@ impl Wait {
     }
 
     fn reply_or_block(self, ctx: &mut Context<'_>) -> Result<(), Error> {
-        let record = ctx.core.keyspace.peek(ctx.client.db, &ctx.key(1));
+        let record = ctx.core.keyspace().peek(ctx.client.db, &ctx.key(1));
         let series = record.and_then(|record| record.value().extension::<Series>());
         if self.min_count > 0
             && series.is_none_or(|series| count_since(&series.samples, self.from) < self.min_count)

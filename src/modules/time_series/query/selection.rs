@@ -5,7 +5,7 @@
 //! gates check before each slice that the node still serves exactly the expected slots.
 
 use base::resp::Error;
-use engine::dispatch::Context;
+use engine::module::Context;
 use storage::keyspace::Lookup;
 
 use super::labelled::{LabelQuery, Match, MatchSamples, Matches, Wanted};
@@ -53,7 +53,7 @@ impl Selection {
                 return Ok(());
             }
             Err(error) => {
-                ctx.core.reclaimer.drop_later(self);
+                ctx.core.drop_later(self);
                 return Err(error);
             }
         }
@@ -71,7 +71,8 @@ impl Selection {
         let may_read_all = ctx.may_read_any_key();
         while self.visited <= ATOMIC_CANDIDATES || !self.meter.is_slice_over() {
             let filter = &self.query.filter;
-            let Some(index) = ctx.core.keyspace.db(ctx.client.db).key_index::<LabelIndex>() else {
+            let Some(index) = ctx.core.keyspace().db(ctx.client.db).key_index::<LabelIndex>()
+            else {
                 return Ok(true);
             };
             let candidates = self.candidates.get_or_insert_with(|| index.candidates(filter));
@@ -107,7 +108,7 @@ impl Selection {
         let mut lookup = Lookup::NOSTATS | Lookup::NONOTIFY;
         lookup.set(Lookup::NOTOUCH, !(reads_samples && is_permitted));
 
-        let keyspace = &mut ctx.core.keyspace;
+        let keyspace = ctx.core.keyspace_mut();
         let key = keyspace.key(name);
         if keyspace.hidden.contains(keyspace.slot_of(db, &key))
             || keyspace.lookup_read_with(db, &key, lookup).is_none()
@@ -125,7 +126,7 @@ impl Selection {
     /// Adds a readable series to the matches.
     fn take(&mut self, ctx: &Context<'_>, name: Box<[u8]>) -> Result<(), Error> {
         let db = ctx.client.db;
-        let keyspace = &ctx.core.keyspace;
+        let keyspace = ctx.core.keyspace();
         let record = keyspace.peek(db, &keyspace.key(&name));
         let series = record.and_then(|record| record.value().extension::<Series>());
         let series = series.expect("the index lists only series");

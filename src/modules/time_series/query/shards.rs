@@ -10,7 +10,7 @@
 //! in little-endian order, and a string follows its length.
 
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 use engine::module::scatter_gather::{corrupt_shard_reply, part_reply, parts_of};
 
 use super::labelled::{LabelQuery, Match, MatchSamples, Matches, Wanted};

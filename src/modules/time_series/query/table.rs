@@ -1,7 +1,7 @@
 //! Declares the commands that query time series.
 
-use engine::dispatch::command::Handler;
 use engine::dispatch::declare::*;
+use engine::module::Handler;
 
 use super::task::resume_or;
 use super::{keyed, labelled, read};
@@ -28,7 +28,9 @@ macro_rules! range_syntax {
 
 /// `since` is the version of RedisTimeSeries that introduced the command.
 const fn reads(name: &'static str, arity: i32, handler: Handler, since: &'static str) -> Command {
-    Command::new(name, arity, handler).since(since, Group::Extension(GROUP_NAME)).flags(&[READONLY])
+    Command::of_module(name, arity, handler)
+        .since(since, Group::Extension(GROUP_NAME))
+        .flags(&[READONLY])
 }
 
 const fn by_labels(command: Command) -> Command {

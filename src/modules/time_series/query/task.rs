@@ -11,7 +11,7 @@ use std::task::{Poll, Waker};
 
 use base::budget::{Budget, OverBudget, UNITS_PER_MS};
 use base::resp::{Error, Reply};
-use engine::dispatch::Context;
+use engine::module::Context;
 
 use super::read::Wait;
 use super::selection::Selection;

@@ -2,8 +2,8 @@
 
 use base::numbers::parse_i64;
 use base::resp::Error;
-use engine::dispatch::Context;
 use engine::dispatch::linked_keys::{LinkedKey, NamedKey};
+use engine::module::Context;
 use engine::module::values;
 use storage::keyspace::Key;
 use storage::keyspace::audit::KeyAccess;
@@ -77,7 +77,7 @@ pub fn live_role(ctx: &mut Context<'_>, key: &Key<'_>) -> Result<Option<RuleRole
     series::edit(ctx, key)?;
     expire_linked(ctx, key);
 
-    let keyspace = &ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace();
     let db = ctx.client.db;
     let series = peek(keyspace, db, key.bytes()).ok_or_else(missing_key)?;
     if incoming(keyspace, db, key.bytes(), series).is_some() {
@@ -126,7 +126,7 @@ pub fn deleterule(ctx: &mut Context<'_>) -> Result<(), Error> {
     let index = rules.position(|rule| *rule.destination == *destination.bytes());
     let index = index.ok_or_else(no_rule)?;
 
-    let keyspace = &ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace();
     let series = peek(keyspace, db, source.bytes()).ok_or_else(missing_key)?;
     let is_live = ctx.slot_of(&source) == ctx.slot_of(&destination)
         && accepts(keyspace, db, source.bytes(), destination.bytes());

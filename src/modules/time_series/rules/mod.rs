@@ -12,8 +12,8 @@ pub mod policy;
 mod rule;
 
 use base::resp::Error;
-use engine::dispatch::Context;
 use engine::dispatch::linked_keys::{self, LinkedKey, NamedKey};
+use engine::module::Context;
 use storage::keyspace::audit::KeyAccess;
 use storage::keyspace::{Key, Keyspace};
 
@@ -91,15 +91,15 @@ pub fn expire_linked(ctx: &mut Context<'_>, key: &Key<'_>) {
     linked_keys::read(&NamedKey { core: ctx.core, db, key, args: ctx.args }, &mut linked);
 
     for LinkedKey { name, .. } in &linked {
-        let other = ctx.core.keyspace.key(name);
-        linked_keys::probe(&mut ctx.core.keyspace, db, &other);
+        let other = ctx.core.keyspace().key(name);
+        linked_keys::probe(ctx.core.keyspace_mut(), db, &other);
     }
 }
 
 /// Whether a command on `key` may write the key `name`, which requires the same slot. A replayed
 /// command may come from a standalone server, which has no such limit.
 fn is_reachable(ctx: &Context<'_>, key: &Key<'_>, name: &[u8]) -> bool {
-    let keyspace = &ctx.core.keyspace;
+    let keyspace = ctx.core.keyspace();
     !keyspace.is_cluster()
         || ctx.client.replays()
         || keyspace.sharding().slot_of(ctx.client.db, name) == ctx.slot_of(key)
@@ -132,9 +132,9 @@ pub fn apply(ctx: &mut Context<'_>, source: &Key<'_>, edits: PendingEdits) -> Re
     let mut dead = std::collections::BTreeSet::new();
 
     for (name, edit) in &edits {
-        let key = ctx.core.keyspace.key(name);
-        linked_keys::probe(&mut ctx.core.keyspace, db, &key);
-        if !accepts(&ctx.core.keyspace, db, source.bytes(), name) {
+        let key = ctx.core.keyspace().key(name);
+        linked_keys::probe(ctx.core.keyspace_mut(), db, &key);
+        if !accepts(ctx.core.keyspace(), db, source.bytes(), name) {
             dead.insert(name);
             continue;
         }
@@ -165,7 +165,7 @@ pub fn apply(ctx: &mut Context<'_>, source: &Key<'_>, edits: PendingEdits) -> Re
     {
         links.rules.retain(|rule| !dead.contains(&rule.destination));
     }
-    if ctx.core.clients.tracking().is_in_use() {
+    if ctx.core.has_tracking_clients() {
         invalidate_latest(ctx, source);
     }
     Ok(())
@@ -178,12 +178,12 @@ fn invalidate_latest(ctx: &mut Context<'_>, source: &Key<'_>) {
     destinations(&NamedKey { core: ctx.core, db, key: source, args: ctx.args }, &mut linked);
 
     for key in linked.iter().filter(|key| key.access == KeyAccess::Change) {
-        ctx.core.keyspace.invalidate_cached(db, &key.name);
+        ctx.core.keyspace_mut().invalidate_cached(db, &key.name);
     }
 }
 
 fn stored<'a>(named: &NamedKey<'a>) -> Option<&'a Series> {
-    named.core.keyspace.peek_stored(named.db, named.key)?.value().extension()
+    named.core.keyspace().peek_stored(named.db, named.key)?.value().extension()
 }
 
 /// Finds the linked keys of a query, which reads the source of a compaction if it has LATEST.
@@ -215,10 +215,10 @@ pub fn new_destinations(named: &NamedKey<'_>, out: &mut Vec<LinkedKey>) {
     destinations(named, out);
 
     // A series that has expired is created anew.
-    let record = named.core.keyspace.peek_stored(named.db, named.key);
-    let now_ms = named.core.now.unix_ms() as i64;
+    let record = named.core.keyspace().peek_stored(named.db, named.key);
+    let now_ms = named.core.now().unix_ms() as i64;
     if record.is_none_or(|record| record.expire_at().is_some_and(|at_ms| at_ms <= now_ms)) {
-        for rule in directives::compaction_policy(&named.core.config) {
+        for rule in directives::compaction_policy(named.core.config()) {
             let name = rule.destination(named.key.bytes());
             out.push(LinkedKey { name, access: KeyAccess::Change });
         }

@@ -1,7 +1,8 @@
 //! The rules that `ts-compaction-policy` gives to a series that its first sample creates.
 
 use base::resp::Error;
-use engine::dispatch::{Context, linked_keys};
+use engine::dispatch::linked_keys;
+use engine::module::Context;
 use storage::keyspace::Key;
 
 use super::{Rule, commands};
@@ -60,7 +61,7 @@ fn parse_period_ms(text: &str) -> Option<u64> {
 /// Creates a series along with the compactions of the policy. A rule is left out if its
 /// destination's name is taken.
 pub fn create_with_rules(ctx: &mut Context, key: &Key<'_>, series: Series) -> Result<(), Error> {
-    let rules = directives::compaction_policy(&ctx.core.config);
+    let rules = directives::compaction_policy(ctx.core.config());
     let names: Vec<Vec<u8>> = rules.iter().map(|rule| rule.destination(key.bytes())).collect();
     if !names.iter().all(|name| super::is_reachable(ctx, key, name)) {
         return Err(tsdb("with ts-compaction-policy, a key needs a hash tag in cluster mode"));
@@ -70,8 +71,8 @@ pub fn create_with_rules(ctx: &mut Context, key: &Key<'_>, series: Series) -> Re
     create::store(ctx, key, series);
 
     for (rule, name) in rules.iter().zip(&names) {
-        let destination = ctx.core.keyspace.key(name);
-        if linked_keys::probe(&mut ctx.core.keyspace, ctx.client.db, &destination).is_some() {
+        let destination = ctx.core.keyspace().key(name);
+        if linked_keys::probe(ctx.core.keyspace_mut(), ctx.client.db, &destination).is_some() {
             continue;
         }
 
@@ -80,7 +81,7 @@ pub fn create_with_rules(ctx: &mut Context, key: &Key<'_>, series: Series) -> Re
         let duration = rule.buckets.duration.to_string();
         let added = ["aggregation", aggregator, "time_bucket", &duration].map(str::as_bytes);
         let labels = Labels::new(source_labels.texts().chain(added));
-        let defaults = directives::default_settings(&ctx.core.config);
+        let defaults = directives::default_settings(ctx.core.config());
         let settings = Settings { retention_ms: rule.retention_ms, ..defaults };
         create::store(ctx, &destination, Series::new(settings, labels));
 

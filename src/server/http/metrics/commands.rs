@@ -48,7 +48,7 @@ pub fn write(core: &Core, with_histograms: bool, sheet: &mut MetricsText) {
     }
 
     if core.config.latency_tracking {
-        let commands = core.identity.command_names.iter().zip(&core.stats.commands);
+        let commands = core.identity().command_names.iter().zip(&core.stats.commands);
         let measured: Vec<_> = commands
             .filter_map(|(name, stats)| {
                 Some((*name, stats.nanos / 1000, stats.durations.as_deref()?))

@@ -40,7 +40,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     let fields = info::fields(core, Sections::all() - left_out);
     let mut sheet = MetricsText::new(is_openmetrics);
     sheet.single("up", MetricKind::Gauge, "Whether the node answers", 1);
-    let started_s = core.identity.started.unix_s();
+    let started_s = core.identity().started.unix_s();
     sheet.single("start_time_seconds", MetricKind::Gauge, "When the node was started", started_s);
     plain_fields(&fields, &mut sheet);
 
@@ -76,7 +76,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
     databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
-    for (hooks, index) in engine::module::index_hooks().zip(core.indexes.iter()) {
+    for (hooks, index) in engine::module::index_hooks().zip(core.indexes().iter()) {
         let shows_names = may_run(hooks.list_command) && may_run("keys *");
         index.write_metrics(&core.keyspace, shows_names, &mut sheet);
     }
@@ -118,7 +118,7 @@ fn plain_fields(fields: &Fields, sheet: &mut MetricsText) {
 /// Writes the autopilot's metrics. Every state and every kind of health issue always has a sample,
 /// so that alerts see it both begin and end.
 fn autopilot(core: &Core, sheet: &mut MetricsText) {
-    let Some(autopilot) = &core.autopilot else { return };
+    let Some(autopilot) = core.autopilot() else { return };
     let issues = autopilot.health_issues();
     let help = "Current health issues of the whole cluster or group";
     sheet.begin("cluster_health_issues", MetricKind::Gauge, help);
@@ -152,14 +152,14 @@ fn standalone_issues(core: &Core, sheet: &mut MetricsText) {
 /// Writes the remaining lifetime of each certificate. Unlike INFO, this leaves out those that the
 /// node does not have, which would look expired.
 fn certificates(core: &Core, sheet: &mut MetricsText) {
-    let Validities { server, client, authority, .. } = core.certificates.validities();
+    let Validities { server, client, authority, .. } = core.certificates().validities();
     for (name, validity) in [
         ("tls_server_cert_expires_in_seconds", server),
         ("tls_client_cert_expires_in_seconds", client),
         ("tls_ca_cert_expires_in_seconds", authority),
     ] {
         if let Some(validity) = validity {
-            let left_s = validity.until_s.saturating_sub(core.now.unix_s());
+            let left_s = validity.until_s.saturating_sub(core.now().unix_s());
             sheet.single(name, MetricKind::Gauge, "Time until the certificate expires", left_s);
         }
     }

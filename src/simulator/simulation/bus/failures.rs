@@ -187,7 +187,7 @@ fn a_fail_message_needs_a_known_sender_and_another_node() {
 
     sim.inject_on(0, link, &header, &about_other);
     assert!(sim.view(0, 2).has_failed());
-    assert!((sim.core(0).now.ms()..=sim.now_ms(0)).contains(&sim.view(0, 2).fail_ms));
+    assert!((sim.core(0).now().ms()..=sim.now_ms(0)).contains(&sim.view(0, 2).fail_ms));
 }
 
 #[test]

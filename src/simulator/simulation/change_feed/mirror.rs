@@ -106,7 +106,7 @@ impl Mirror {
         let args = OwnedArgs::from_parts(words.iter().copied());
         let request = execute::Request::new(&self.core, self.table, args.args());
         execute::process(&mut self.core, &mut self.client, self.table, None, &request);
-        self.core.tasks.clear();
+        self.core.take_tasks();
 
         let reply = Vec::from_iter(self.client.reply.output.iter()).concat();
         self.client.reply.output.clear();

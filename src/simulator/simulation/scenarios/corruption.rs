@@ -188,7 +188,7 @@ fn a_corrupt_member_is_unready_and_quarantined_and_does_not_take_over() {
         assert!(!is_ready(1));
         let quarantine = scenario.inside(2, |server| {
             let node = server.core.cluster.as_ref()?.nodes().with_id(&id)?;
-            node.quarantine.cause(server.core.now.ms(), TIMEOUT.as_millis() as u64)
+            node.quarantine.cause(server.core.now().ms(), TIMEOUT.as_millis() as u64)
         });
         assert_eq!(quarantine, Some(QuarantineCause::Failed));
 

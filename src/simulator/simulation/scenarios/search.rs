@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::io::simulated::{Crash, HostId};
+use engine::core::ModuleCore;
 use search::SearchAccess;
 
 use super::{MAX_WAIT, QUORUM, Scenario, TIMEOUT, slot_of};
@@ -47,7 +48,9 @@ impl Scenario {
 
     fn shard_cursors(&self) -> usize {
         let count = |node| {
-            self.nodes.look(node, |server| server.core.search().queries.shard_cursor_count())
+            self.nodes.look(node, |server| {
+                ModuleCore::of(&server.core).search().queries.shard_cursor_count()
+            })
         };
         self.running().into_iter().filter_map(count).sum()
     }

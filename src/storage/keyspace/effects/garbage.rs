@@ -109,10 +109,10 @@ pub struct GarbageBin {
 }
 
 impl GarbageBin {
-    /// Takes the garbage that the background thread should free.
+    /// Takes the garbage that the background thread should free, if there is any.
     #[inline]
-    pub fn take(&mut self) -> Vec<Garbage> {
-        std::mem::take(&mut self.waiting)
+    pub fn take(&mut self) -> Option<Vec<Garbage>> {
+        if self.waiting.is_empty() { None } else { Some(std::mem::take(&mut self.waiting)) }
     }
 
     /// Whether any garbage has not been freed yet.

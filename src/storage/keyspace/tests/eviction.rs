@@ -178,7 +178,7 @@ fn memory_that_the_helper_will_free_counts_as_free() {
     assert_eq!(keyspace.stats().evicted_keys, 0);
     keyspace.bulk().flush(None, FreeMode::Lazily);
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::StillRunning);
-    keyspace.effects.bin.take().into_iter().for_each(drop);
+    drop(keyspace.effects.bin.take());
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), EvictionOutcome::Failed);
 }
 

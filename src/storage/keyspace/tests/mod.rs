@@ -287,7 +287,7 @@ fn garbage_is_counted_until_it_is_freed() {
         (keyspace.effects.bin.pending_objects(), keyspace.effects.bin.freed_objects()),
         (1000, 0)
     );
-    let garbage = keyspace.effects.bin.take();
+    let garbage = keyspace.effects.bin.take().unwrap_or_default();
     std::thread::spawn(move || garbage.into_iter().for_each(drop)).join().unwrap();
     assert_eq!(
         (keyspace.effects.bin.pending_objects(), keyspace.effects.bin.freed_objects()),
@@ -300,7 +300,10 @@ fn garbage_is_counted_until_it_is_freed() {
     // counted.
     set(&mut keyspace, "small", "x", Expiry::None);
     assert_eq!(
-        (keyspace.bulk().flush(Some(0), FreeMode::Now), keyspace.effects.bin.take().len()),
+        (
+            keyspace.bulk().flush(Some(0), FreeMode::Now),
+            keyspace.effects.bin.take().unwrap_or_default().len()
+        ),
         (1, 0)
     );
     let key = keyspace.key(b"huge");
@@ -320,7 +323,7 @@ fn garbage_is_counted_until_it_is_freed() {
         None,
     );
     keyspace.bulk().flush(None, FreeMode::Now);
-    assert_eq!(keyspace.effects.bin.take().len(), 3);
+    assert_eq!(keyspace.effects.bin.take().unwrap_or_default().len(), 3);
     assert_eq!(keyspace.effects.bin.pending_objects(), 0);
 }
 
