@@ -29,7 +29,7 @@ const BELOW_CHANGE_FEED: &[&str] = &["clients", "persistence", "proxy", "engine"
 /// Words that would give a module the whole node instead of a `ModuleCore`.
 const WHOLE_NODE: &[&str] = &["Core", "Command::new("];
 /// This file declares FT.CONFIG SET, which is CONFIG SET under another name.
-const WHOLE_NODE_EXCEPTION: &str = "modules/search/commands/mod";
+const WHOLE_NODE_EXCEPTION: &str = "modules/search/commands/settings";
 
 /// Calls that hide a condition or an effect. Code in `src` uses `if` or `match` instead.
 const DISGUISES: &[&str] = &[".filter(|_|", ".inspect("];

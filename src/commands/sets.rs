@@ -303,6 +303,7 @@ fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Runs SPOP on a set with expiries, which may still contain expired members.
 fn pop_unexpired(ctx: &mut Context<'_>, count: Option<usize>) -> Result<(), Error> {
+    let may_roll_back = ctx.is_in_script();
     let key = ctx.key(1);
     let db = ctx.client.db;
     let keyspace = &mut ctx.core.keyspace;
@@ -319,10 +320,12 @@ fn pop_unexpired(ctx: &mut Context<'_>, count: Option<usize>) -> Result<(), Erro
     } else if taken.is_empty() {
         reply.null();
     }
-    let mut expiries = Vec::with_capacity(taken.len());
+    let mut expiries = Vec::new();
     for member in &taken {
         reply.bulk(member);
-        expiries.push(set.expiry_of(Element::Bytes(member)));
+        if may_roll_back {
+            expiries.push(set.expiry_of(Element::Bytes(member)));
+        }
         set.remove(member);
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use common::replica::Replica;
 use common::search::{compare_with_scan, create_indexes, dialogue, figure, say, write_randomly};
 use common::{Client, Node, Reply, config_in, field, wait_for_rewrite, wait_until};
 use fastrand::Rng;
@@ -31,6 +32,16 @@ fn shelf(count: u64) -> (Node, Client) {
     let (node, mut client) = library(&[SHORT_SLICES]);
     client.load_lines(count, |n| format!("HSET book:{n} title dog year {n} genre g")).unwrap();
     (node, client)
+}
+
+#[test]
+fn a_deleted_document_is_propagated_once() {
+    let (node, mut client) = library(&[]);
+    let mut replica = Replica::sync(node.address());
+
+    dialogue(&mut client, &[("FT.DEL books book:1", "1"), ("FT.DEL books book:1", "0")]);
+    client.run("SET last 1");
+    replica.expect(&["SELECT 0", "UNLINK book:1", "SET last 1"]);
 }
 
 #[test]

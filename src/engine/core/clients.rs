@@ -176,7 +176,7 @@ impl Core {
 
     /// Brings the derived indexes up to date with all definitions and changes so far. A handler
     /// that reads or defines an index begins with this.
-    pub fn update_indexes(&mut self, running: Option<&mut Client>) {
+    pub(crate) fn update_indexes(&mut self, running: Option<&mut Client>) {
         indexes::follow_shared_items(self);
         let has_indexes = !self.indexes.is_empty();
         self.keyspace

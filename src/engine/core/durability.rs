@@ -17,9 +17,8 @@ use cluster::{
 };
 use config::AppendFsync;
 use config::Config;
-use persistence::aof::AofStatus;
 use persistence::aof::backup::Backup;
-use persistence::aof::{Aof, AofEnv};
+use persistence::aof::{Aof, AofEnv, AofStatus};
 use persistence::durability::{
     AofProgress, CoveredFile, Durability, DurabilityMarker, LoadedFrom, Quorum,
 };

@@ -217,7 +217,7 @@ impl DerivedIndexes {
         self.all.iter().map(|index| &**index)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut dyn DerivedIndex> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut dyn DerivedIndex> {
         self.all.iter_mut().map(|index| &mut **index)
     }
 
@@ -249,7 +249,7 @@ impl DerivedIndexes {
     }
 
     /// Applies the entries of the journal that the indexes have not read yet.
-    pub fn follow(&mut self, keyspace: &mut Keyspace, config: &Config) {
+    pub(crate) fn follow(&mut self, keyspace: &mut Keyspace, config: &Config) {
         keyspace.index_changes(|changes, keyspace| {
             for index in &mut self.all {
                 self.spent_units += index.follow(changes, keyspace, config.build_indexes) as u64;

@@ -77,9 +77,9 @@ use self::suspended::{Gathered, PausedCommands};
 
 /// The state of one node.
 ///
-/// The public fields are subsystems that guard their own state, and that handlers must borrow
-/// separately, such as the keyspace and the clients. The state of the node itself, such as its
-/// time, its ports and its lifecycle, changes only through methods. Modules get a [`ModuleCore`].
+/// The public fields are the subsystems that handlers must borrow separately, such as the keyspace
+/// and the clients. The state of the node itself, such as its time, its ports and its lifecycle,
+/// changes only through methods. Modules get a [`ModuleCore`].
 pub struct Core {
     // ---- configuration and identity
     pub config: Config,

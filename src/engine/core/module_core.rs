@@ -1,6 +1,6 @@
 //! The part of a node that modules may use.
 //!
-//! A module gets the keys, the configuration and its own derived index. It cannot reach the log,
+//! A module gets the keys, the configuration and the derived indexes. It cannot reach the log,
 //! the users or other clients, and it cannot change the configuration or the cluster. What it needs
 //! from those is an operation of [`ModuleCore`] or of its `Context`.
 

@@ -3,8 +3,7 @@
 use base::limits::SHARED_STRING_BYTES_MIN;
 use base::numbers::parse_u64;
 use base::resp::{Args, Error, Reply, cursor};
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::data::listpack::Element;
 
 use crate::tree::Span;

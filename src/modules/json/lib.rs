@@ -25,8 +25,7 @@ use base::alloc::Mover;
 use base::budget::Budget;
 use base::resp::{Error, Reply};
 use config::{Directive, TextRule, row};
-use engine::module::Context;
-use engine::module::Module;
+use engine::module::{Context, Module};
 use storage::value::extension::{Extension, ModuleField, ModuleType};
 
 use crate::document::{Document, JsonPath, JsonRef, JsonView, Number};

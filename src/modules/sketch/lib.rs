@@ -20,8 +20,7 @@ mod pages;
 use base::numbers::parse_i64;
 use base::resp::{Error, Reply};
 use engine::dispatch::declare::*;
-use engine::module::Context;
-use engine::module::Handler;
+use engine::module::{Context, Handler};
 
 pub use self::grid::Grid;
 pub use self::pages::{PAGE_BYTES, PagedBytes};

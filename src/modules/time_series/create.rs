@@ -1,8 +1,7 @@
 //! TS.CREATE and TS.ALTER.
 
 use base::resp::Error;
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::keyspace::Key;
 
 use crate::directives;

@@ -1,8 +1,7 @@
 //! TS.INFO.
 
 use base::resp::{Error, Protocol, Reply};
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::value::Extension;
 
 use crate::errors::{missing_key, wrong_type};

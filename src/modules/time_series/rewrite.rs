@@ -7,8 +7,7 @@
 //! whose first byte gives its kind.
 
 use base::resp::{Args, Error};
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::value::extension::{Extension, ModuleField, ModuleFields};
 
 use crate::errors::tsdb;

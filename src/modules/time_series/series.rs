@@ -2,8 +2,7 @@
 
 use base::alloc::{Mover, usable_size};
 use base::resp::Error;
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::keyspace::Key;
 use storage::value::extension::{Extension, ModuleField, ModuleType, NewKeyIndex};
 

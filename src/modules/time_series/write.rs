@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use base::budget::Budget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use engine::module::values;
-use engine::module::{Context, ModuleParts};
+use engine::module::{Context, ModuleParts, values};
 use storage::keyspace::Key;
 
 use crate::create;

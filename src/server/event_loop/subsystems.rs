@@ -324,6 +324,7 @@ impl Subsystem<EventLoop> for Cluster {
                 turn.always(serve_bus);
             }
             Phase::Reconfigure => turn.unless_busy(|event_loop, core| {
+                // This check is inlined, and spares a standalone node the call.
                 if event_loop.bus.is_some() {
                     event_loop.apply_cluster_changes(core);
                 }

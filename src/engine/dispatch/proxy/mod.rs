@@ -24,9 +24,8 @@ use clients::client::ClientFlags;
 
 pub(super) use self::scope::check as check_scope;
 pub use self::scope::{NodeSet, Policy, single_shard_error, watch_slot};
-pub use self::split::{
-    close_after_batch, forward_info, forward_to, forward_unblock, gather, own_ip,
-};
+pub use self::split::{close_after_batch, forward_info, forward_unblock, own_ip};
+pub(crate) use self::split::{forward_to, gather};
 pub use self::upstream::{begin_node_batch, say_goodbye};
 use super::execute::{self, Request, RequestOutcome};
 use super::{EventLoop, Registered, Table, standby};

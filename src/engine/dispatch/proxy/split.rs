@@ -432,7 +432,7 @@ pub fn close_after_batch(core: &mut Core, id: ClientId) {
 ///
 /// Unless the request is a write, it is resent if a link breaks. That includes the read of a
 /// cursor, because a shard notices if it gets that twice.
-pub fn gather(ctx: &mut Context<'_>, extra_args: &[&[u8]]) {
+pub(crate) fn gather(ctx: &mut Context<'_>, extra_args: &[&[u8]]) {
     ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Query);
 
     let mut words: Vec<&[u8]> = ctx.args.iter_from(0).collect();
@@ -447,7 +447,7 @@ pub fn gather(ctx: &mut Context<'_>, extra_args: &[&[u8]]) {
 }
 
 /// Forwards the current query to `node`, whose reply goes to the client.
-pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
+pub(crate) fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
     let batch = batch(ctx.core, ctx.client, BatchMode::Poll(PollRule::Patient));
     batch.is_query = true;
     write(batch, ctx.command, ctx.args, None);

@@ -63,12 +63,12 @@ pub fn run(
 }
 
 /// The slot whose primary changes the definitions of indexes in a database.
-pub fn slot_of_db(core: &Core, db: usize) -> Slot {
+pub(crate) fn slot_of_db(core: &Core, db: usize) -> Slot {
     core.keyspace.slot_of_db(db).unwrap_or(SLOT)
 }
 
 /// Like [`run`], for items that only the primary of `slot` may change.
-pub fn run_for_slot(
+pub(crate) fn run_for_slot(
     ctx: &mut Context<'_>,
     slot: Slot,
     plan: impl FnOnce(&mut Context<'_>, &mut Reply) -> Result<ItemValues, Error>,
@@ -108,7 +108,7 @@ pub fn run_for_slot(
 
 /// Fails if [`run_for_slot`] is certain to fail. A command that also modifies keys calls this
 /// first.
-pub fn check_ready(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
+pub(crate) fn check_ready(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
     let cluster = ctx.core.cluster.as_deref().ok_or(Error::ClusterDisabled)?;
     if !ctx.may_block() {
         Err(Error::err(NOT_ALONE))

@@ -12,9 +12,7 @@ mod settings;
 use base::resp::Error;
 use config::acl::Access;
 use engine::dispatch::declare::*;
-use engine::module::Context;
-use engine::module::Handler;
-use engine::module::ModuleCore;
+use engine::module::{Context, Handler, ModuleCore};
 pub use queries::adapt_request;
 
 use crate::index::{Index, IndexLayout, IndexSerial};
@@ -90,13 +88,7 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .syntax("pattern")
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT]),
-    Command::new("ft.config|set", 4, settings::set)
-        .since(SINCE, Group::Extension(GROUP_NAME))
-        .audited(Audit::ALL)
-        .summary("Sets a search configuration option.")
-        .syntax("option value")
-        .complexity("O(1)")
-        .flags(&[ADMIN, NOSCRIPT, SHARES]),
+    settings::SET,
 ];
 
 const CURSOR_SUBCOMMANDS: &[Command] = &[

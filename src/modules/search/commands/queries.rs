@@ -13,9 +13,8 @@ use clients::Client;
 use cluster::{NodeId, NodeIndex};
 use config::acl::Access;
 use engine::dispatch::Command;
-use engine::module::Context;
-use engine::module::ModuleCore;
 use engine::module::scatter_gather::single_shard_error;
+use engine::module::{Context, ModuleCore};
 
 use super::{find_index, index_of, rounds};
 use crate::index::IndexSerial;

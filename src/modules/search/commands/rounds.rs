@@ -10,9 +10,8 @@ use base::io::clock;
 use base::resp::{Encoded, Error};
 use bytes::Bytes;
 use config::acl::Access;
-use engine::module::Context;
-use engine::module::ModuleCore;
 use engine::module::scatter_gather::{is_message_rejected, parts_of, unreadable_message};
+use engine::module::{Context, ModuleCore};
 
 use super::queries::{name_position, new_job, restart_or_fail, run_slice};
 use super::{find_index, index_of, missing_index};

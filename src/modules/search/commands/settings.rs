@@ -5,10 +5,12 @@ use base::glob;
 use base::resp::Error;
 use config::Directive;
 use engine::dispatch;
+use engine::dispatch::declare::*;
 use engine::module::Context;
 
-use crate::directives;
+use super::SINCE;
 use crate::schema::arguments::error;
+use crate::{GROUP_NAME, directives};
 
 /// The name of an option is that of its directive without the prefix, in upper case and with
 /// underscores, except for these.
@@ -70,9 +72,17 @@ pub fn help(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// FT.CONFIG SET option value. This is CONFIG SET under another name, so it needs the context of a
-/// built-in command.
-pub fn set(ctx: &mut dispatch::Context<'_>) -> Result<(), Error> {
+/// FT.CONFIG SET is CONFIG SET under another name, so it needs the context of a built-in command.
+pub const SET: Command = Command::new("ft.config|set", 4, set)
+    .since(SINCE, Group::Extension(GROUP_NAME))
+    .audited(Audit::ALL)
+    .summary("Sets a search configuration option.")
+    .syntax("option value")
+    .complexity("O(1)")
+    .flags(&[ADMIN, NOSCRIPT, SHARES]);
+
+/// FT.CONFIG SET option value
+fn set(ctx: &mut dispatch::Context<'_>) -> Result<(), Error> {
     let found =
         options().find(|(option, _)| option.as_bytes().eq_ignore_ascii_case(ctx.args.at(2)));
     let (_, directive) = found.ok_or_else(|| error("Invalid option"))?;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use base::budget::OverBudget;
 use base::numbers::parse_i64;
 use base::resp::Error;
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 
 use super::options::{Grammar, QueryOptions, RangeQuery, wrong_arity};
 use super::rows::{MERGE_UNITS, Rows, TimestampMerge};

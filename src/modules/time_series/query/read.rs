@@ -3,8 +3,7 @@
 use base::numbers::parse_i64;
 use base::resp::{Error, OwnedArgs};
 use clients::client::Deadline;
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::keyspace::waiting::WaitFor;
 
 use super::keyed::reply_range;

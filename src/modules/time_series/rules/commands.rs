@@ -3,8 +3,7 @@
 use base::numbers::parse_i64;
 use base::resp::Error;
 use engine::dispatch::linked_keys::{LinkedKey, NamedKey};
-use engine::module::Context;
-use engine::module::values;
+use engine::module::{Context, values};
 use storage::keyspace::Key;
 use storage::keyspace::audit::KeyAccess;
 
