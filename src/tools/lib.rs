@@ -233,7 +233,8 @@ impl Session {
     fn follow(&mut self, to: Redirection) -> Result<(), Failure> {
         // A node that does not know its own address leaves the host out.
         if !to.host.is_empty() {
-            self.options.host = to.host;
+            let previous = std::mem::replace(&mut self.options.host, to.host);
+            self.options.tls.first_host.get_or_insert(previous);
         }
         self.options.port = to.port;
         self.link = None;

@@ -22,7 +22,8 @@ pub(super) struct ServerLink {
 impl ServerLink {
     /// Connects without sending anything.
     pub(super) fn connect(options: &CliOptions) -> Result<ServerLink, String> {
-        let tls = options.uses_tls.then(|| Tls::for_client(&options.tls)).transpose();
+        let tls =
+            options.uses_tls.then(|| Tls::for_client(&options.tls, &options.host)).transpose();
         let tls = tls.map_err(|why| format!("Could not negotiate a TLS connection: {why}"))?;
         let link = |outgoing| ServerLink { outgoing, idle_timeout: Duration::MAX };
         connect(options, tls).map(link).map_err(|error| {

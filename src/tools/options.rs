@@ -43,7 +43,7 @@ standard input, one on each line.
   --tls                connect with TLS, with these options:
     --cacert FILE, --cacertdir DIR   the trusted certificates
     --cert FILE, --key FILE          the client's certificate
-    --sni NAME                       the name to ask the server for
+    --sni NAME                       the name that the server must have
     --insecure                       accept any certificate
   --readyz             ask /readyz on the http-port that -p names (with --tls, the
                        http-tls-port), and exit with code 1 unless it is ready
@@ -345,11 +345,15 @@ impl CliOptions {
 
     /// Returns the options for an internal connection to another node, such as for a backup.
     pub(super) fn for_node(&self, host: &str, port: u16, connect_timeout: Duration) -> CliOptions {
+        let mut tls = self.tls.clone();
+        tls.first_host.get_or_insert_with(|| self.host.clone());
+
         let host = host.to_owned();
         let db = "0".to_owned();
         let connect_timeout = self.connect_timeout.min(connect_timeout);
         CliOptions {
             host,
+            tls,
             port,
             socket: None,
             connect_timeout,
@@ -447,7 +451,10 @@ impl CliOptions {
         let (scheme, mut rest) = uri.split_once("://").unwrap_or_default();
         match scheme.to_ascii_lowercase().as_str() {
             "redis" | "valkey" => {}
-            "rediss" | "valkeys" => self.uses_tls = true,
+            "rediss" | "valkeys" => {
+                self.uses_tls = true;
+                self.tls.demands_name = true;
+            }
             _ => return Err("Invalid URI scheme".to_owned()),
         }
 

@@ -55,6 +55,14 @@ fn the_certificate_of_the_server_is_checked() {
     assert_eq!(ping(&["--cacert", &Authority::new().path("ca.crt")]).0, 1);
     assert_eq!(ping(&[]).0, 1);
     assert_eq!(cli(port, &["--tls", "--cacert", &trusted, "ping"]).0, 1);
+
+    // The certificate is only for the name localhost.
+    assert_eq!(ping(&["--cacert", &trusted]).1, "PONG\n");
+    assert_eq!(ping(&["--cacert", &trusted, "-u", "rediss://localhost"]).1, "PONG\n");
+    for other_name in [["--sni", "other.example"], ["-u", "rediss://127.0.0.1"]] {
+        let (code, _, error) = ping(&[&["--cacert", &trusted], &other_name[..]].concat());
+        assert!(code == 1 && error.contains("not valid for the name"), "{error}");
+    }
 }
 
 /// The message of the client for a server that answers each connection with `reply`.

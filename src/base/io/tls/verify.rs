@@ -11,10 +11,11 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, Connection, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
 };
-use webpki::RawPublicKeyEntity;
+use webpki::{EndEntityCert, RawPublicKeyEntity};
 
 use super::ClientAuth;
 use super::certificate::{Certificate, TlsRole};
+use super::failures::refusal;
 use super::p521::ALGORITHMS;
 use super::trust::Trust;
 
@@ -27,18 +28,45 @@ pub(super) struct ChainVerifier {
     clients: ClientAuth,
     /// False only for `redis-cli --insecure`.
     checks_servers: bool,
+    /// A server's certificate must be valid for one of these names, unless there are none.
+    server_names: Vec<ServerName<'static>>,
 }
 
 impl ChainVerifier {
     pub(super) fn new(trust: Arc<Trust>, clients: ClientAuth) -> Arc<Self> {
         let subjects = trust.subjects();
-        Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: true })
+        let server_names = Vec::new();
+        Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: true, server_names })
+    }
+
+    /// The verifier of a client. With no `server_names`, it accepts any name.
+    pub(super) fn for_servers(trust: Trust, server_names: Vec<ServerName<'static>>) -> Arc<Self> {
+        let subjects = trust.subjects();
+        let trust = Arc::new(trust);
+        let clients = ClientAuth::Off;
+        Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: true, server_names })
     }
 
     /// The verifier of `redis-cli --insecure`.
     pub(super) fn trusting_any_server() -> Arc<Self> {
-        let (trust, subjects) = Default::default();
-        Arc::new(ChainVerifier { trust, subjects, clients: ClientAuth::Off, checks_servers: false })
+        let (trust, subjects, server_names) = Default::default();
+        let clients = ClientAuth::Off;
+        Arc::new(ChainVerifier { trust, subjects, clients, checks_servers: false, server_names })
+    }
+
+    /// Compares the alternative names of the subject, as RFC 9525 demands. The common name does not
+    /// count.
+    fn verify_name(&self, certificate: &CertificateDer<'_>) -> Result<(), CertificateError> {
+        let Some(wanted) = self.server_names.first() else { return Ok(()) };
+        if let Ok(parsed) = EndEntityCert::try_from(certificate)
+            && self
+                .server_names
+                .iter()
+                .any(|name| parsed.verify_is_valid_for_subject_name(name).is_ok())
+        {
+            return Ok(());
+        }
+        Err(refusal(&format!("it is not valid for the name {}", wanted.to_str())))
     }
 
     pub(super) fn trusts_nobody(&self) -> bool {
@@ -87,6 +115,7 @@ impl ServerCertVerifier for ChainVerifier {
     ) -> Result<ServerCertVerified, Error> {
         if self.checks_servers {
             self.trust.verify(certificate, chain, TlsRole::Server, now)?;
+            self.verify_name(certificate)?;
         }
         Ok(ServerCertVerified::assertion())
     }
