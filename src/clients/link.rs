@@ -12,11 +12,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::client::{ClientFlags, ClientKind};
 use super::{Client, ClientId};
 
-/// The state of a link. Every header resets all fields except `node_user`.
+/// The state of a link. Every header resets all fields except the first two.
 #[derive(Debug)]
 pub struct ProxyLink {
     /// The user as which the proxy node authenticated.
     node_user: UserId,
+    /// Whether the proxy node has proved that it has `cluster-secret`.
+    pub has_secret: bool,
     /// The address of the client whose requests are running.
     address: String,
     /// That client's ID, if its requests depend on it.
@@ -64,9 +66,12 @@ impl Client {
         }
     }
 
-    /// Whether the client may act as any user.
-    pub fn may_be_link(&self, acl: &Acl, config: &Config) -> bool {
-        acl.may_forward(self.link().map_or(self.user, |link| link.node_user), config)
+    /// Whether the client may act as any user. That is nothing new for a user with all permissions.
+    /// The password of `masteruser` is not enough, because every replica has it.
+    pub fn may_be_link(&self, has_secret: bool, acl: &Acl, config: &Config) -> bool {
+        let user = self.link().map_or(self.user, |link| link.node_user);
+        let is_unrestricted = acl.get(user).is_some_and(|user| user.is_unrestricted());
+        is_unrestricted || (has_secret && acl.is_node_user(user, config))
     }
 
     /// Starts a per-node batch. The impersonated client never counts as local, even if the link is.
@@ -80,6 +85,7 @@ impl Client {
             self.name = Some(b"forwarding-link"[..].into());
             self.kind = ClientKind::Link(Box::new(ProxyLink {
                 node_user: self.user,
+                has_secret: false,
                 address: String::new(),
                 client: None,
                 verdict: BatchVerdict::Runs,
@@ -113,6 +119,6 @@ impl Client {
     pub(super) fn renew_link(&mut self, acl: &Acl, config: &Config) -> bool {
         let user = if acl.get(self.user).is_some() { self.user } else { UserId::NOBODY };
         self.authenticate_as(acl, user);
-        self.may_be_link(acl, config)
+        self.may_be_link(self.link().is_some_and(|link| link.has_secret), acl, config)
     }
 }

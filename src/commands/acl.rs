@@ -308,7 +308,7 @@ pub fn acl_dryrun(ctx: &mut Context<'_>) -> Result<(), Error> {
 
     let object = shown(args.at(denied.index()));
     let what = match denied {
-        Denied::Command => format!("run the '{}' command", entry.full_name),
+        Denied::Command => format!("run the '{}' command", entry.permission(args).1),
         Denied::Database(_) => format!("access database {object}"),
         Denied::Key(_) => format!("access the '{object}' key"),
         Denied::Channel(_) => format!("access the '{object}' channel"),

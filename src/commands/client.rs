@@ -357,6 +357,8 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH, NO_MULTI, ALLOW_BUSY, BEGINS_NODE_BATCH])
+        // The first header of a link has a proof of the secret.
+        .flags(&[SKIP_SLOWLOG])
         .internal(),
     Command::new("client|getname", 2, client_getname)
         .summary("Returns the name of the connection.")

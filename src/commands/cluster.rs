@@ -285,6 +285,12 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|autopilot", 3, cluster_autopilot)
         .audited(Audit::when(|args| !Audit::has_action(args, &["STATUS", "TIMELINE", "NODES"])))
+        .actions(&[
+            "cluster|autopilot|pause",
+            "cluster|autopilot|resume",
+            "cluster|autopilot|replace-lost",
+            "cluster|autopilot|acknowledge-loss",
+        ])
         .summary("Shows, stops or continues what the cluster does by itself.")
         .syntax(
             "<STATUS | TIMELINE | NODES | PAUSE | RESUME | REPLACE-LOST | ACKNOWLEDGE-LOSS>:action",
@@ -512,6 +518,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|shared", -3, cluster_shared)
         .audited(Audit::when(|args| !Audit::has_action(args, &["LIST"])))
+        .actions(&["cluster|shared|forget"])
         .summary("Lists the cluster-wide users, directives and libraries, or forgets one.")
         .syntax("<LIST | FORGET name:string>:action")
         .since("7.2.0", Group::Cluster)

@@ -67,6 +67,10 @@ pub(super) fn check_no_group(ctx: &Context<'_>) -> Result<(), Error> {
 /// Handles PSYNC with FAILOVER, by which the primary hands its role over to this replica.
 pub(super) fn take_over(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_no_group(ctx)?;
+    if ctx.core.config.cluster_enabled {
+        return Err(Error::err("PSYNC FAILOVER not allowed in cluster mode."));
+    }
+
     let id = String::from_utf8_lossy(ctx.args.at(1)).into_owned();
     log::info!("Failover request received for replid {id}.");
     if !ctx.core.is_replica() {

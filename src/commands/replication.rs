@@ -23,27 +23,39 @@ const BACKUP_PAUSE_MS: u64 = 1000;
 /// The longest that a backup's reservation can delay other snapshots.
 const BACKUP_RESERVATION_S: u64 = 5;
 
+const NOT_A_NODE: &str =
+    "NOPERM Only masteruser or a user with all permissions may replicate as a node of the cluster";
+
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, None, false)
 }
 
 /// PSYNC replicationid offset
 pub fn psync(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let next = parse_i64(ctx.args.at(2)).inspect_err(|_| {
+        let peer = &ctx.client.peer;
+        log::warn!("Replica {peer} asks for synchronization but with a wrong offset");
+    })?;
+
     let hands_over = ctx.args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"FAILOVER"));
     if hands_over {
         // A request that will be refused must not promote this node first.
         if !ctx.client.is_replica() {
             ctx.client.check_may_change_kind()?;
         }
+        // It has the effect of REPLICAOF NO ONE, which a user for backups must not have.
+        if !is_node_user(ctx) {
+            ctx.check_may_run("replicaof", ctx.args)?;
+        }
         super::replicaof::take_over(ctx)?;
     }
 
-    let next = parse_i64(ctx.args.at(2)).inspect_err(|_| {
-        let peer = &ctx.client.peer;
-        log::warn!("Replica {peer} asks for synchronization but with a wrong offset");
-    })?;
     let request = PsyncRequest { id: ctx.args.at(1).into(), next };
     synchronize(ctx, Some(request), hands_over)
+}
+
+fn is_node_user(ctx: &Context<'_>) -> bool {
+    ctx.core.acl.is_node_user(ctx.client.user, &ctx.core.config)
 }
 
 /// Checks that the client may become a replica, and queues the task that starts its sync. `request`
@@ -64,6 +76,15 @@ fn synchronize(
     if ctx.core.replication.lacks_primary() && !is_promoted {
         let message = "NOMASTERLINK Can't SYNC while not connected with my master";
         return Err(Error::Custom(message.into()));
+    }
+
+    // The acknowledgements of a replica that names its node commit writes, and its link replaces
+    // that node's earlier one.
+    let is_node_user = is_node_user(ctx);
+    let options = ctx.core.replication.options_mut(ctx.client.id);
+    options.is_node_user = is_node_user;
+    if (options.node.is_some() || options.term.is_some()) && !is_node_user {
+        return Err(Error::Custom(NOT_A_NODE.into()));
     }
 
     // In quorum mode (`min-replicas-to-ack`), the replica names the election term whose data it
@@ -123,10 +144,14 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
             // Only replicas answer GETACK, and only to their primary
             // (`event_loop/primary_link.rs`). Other clients get no reply.
             b"getack" => return Ok(()),
+            // The ACL permission `replconf|backup` is checked only for the first option.
+            b"backup" if index > 1 => return Err(Error::Syntax),
             b"backup" if value.eq_ignore_ascii_case(b"done") => {
                 BackupKind::OneOff.record(ctx.core, ctx.core.now().unix_s());
             }
             b"backup" => backup(ctx, value)?,
+            // PSYNC has checked the identity that these options claim.
+            b"capa" if ctx.client.is_replica() => {}
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
         }
     }
@@ -232,9 +257,11 @@ fn parse_filter(value: &[u8]) -> Result<SnapshotContents, Error> {
 
 /// REPLCONF ACK processed [FACK synced] [SAFE confirmed]. This command never gets a reply.
 fn acknowledge(ctx: &mut Context<'_>, index: usize) {
+    // A higher offset would acknowledge future writes.
+    let end = ctx.core.log.end();
     let offset = |index| {
-        let offset = ctx.args.get(index).and_then(|arg| parse_i64(arg).ok());
-        offset.and_then(|offset| u64::try_from(offset).ok())
+        let offset = parse_i64(ctx.args.get(index)?).ok()?;
+        Some(u64::try_from(offset).ok()?.min(end))
     };
     // Returns the offset after an optional keyword, or `None` if the keyword is missing.
     let named = |name: &[u8]| {
@@ -349,6 +376,7 @@ pub const COMMANDS: &[Command] = &[
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
         .reach(DbReach::All),
     Command::new("replconf", -1, replconf)
+        .actions(&["replconf|backup"])
         .summary("Informs the primary about a replica.")
         .since("3.0.0", Group::Server)
         .policy(Policy::Refused)

@@ -38,6 +38,16 @@ impl Config {
         accepted(self.cluster_secret.as_deref(), self.cluster_secret_old.as_deref())
     }
 
+    /// `masteruser` counts only together with `masterauth`.
+    pub fn effective_masteruser(&self) -> Option<&[u8]> {
+        self.masterauth.as_ref().and(self.masteruser.as_deref())
+    }
+
+    /// The user as which the nodes authenticate to each other.
+    pub fn node_user(&self) -> &[u8] {
+        self.effective_masteruser().unwrap_or(b"default")
+    }
+
     /// Whether the node has a cluster bus that requires neither a secret nor a certificate.
     pub fn has_open_bus(&self) -> bool {
         self.has_bus() && !self.tls_cluster && self.accepted_secrets().contains(&None)

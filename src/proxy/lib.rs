@@ -61,7 +61,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use base::io::net::{Connector, Event};
-use base::io::tls::Tls;
+use base::io::tls::{LinkSecurity, Tls};
 use base::rng::Rng;
 use base::slots::Slot;
 use clients::client::ClientFlags;
@@ -104,6 +104,8 @@ pub struct ProxyEnv<'a> {
     pub sharding: Sharding,
     pub connector: &'a Connector,
     pub tls: Option<&'a Tls>,
+    /// The modes of the cluster bus, whose secrets a link proves.
+    pub bus_security: &'a [LinkSecurity],
     /// This node's `port` and `tls-port`.
     pub ports: [u16; 2],
     pub now_ms: u64,

@@ -356,8 +356,17 @@ impl Links {
         let token = PollSource::Forward(self.all.vacant_key()).token();
         let connection = Outgoing::new(env.connector.connect(destination, Some(token)));
 
+        // A user with all permissions needs no proof, and the previous release rejects one.
+        let user = env.acl.by_name(env.config.node_user());
+        let is_unrestricted = user.is_some_and(|(_, user)| user.is_unrestricted());
+        let secrets = if is_unrestricted { &[] } else { env.bus_security };
+        let receiver = cluster.nodes()[node].id;
+        let proofs = secrets.iter().filter_map(|secret| secret.proof(receiver.as_bytes()));
+        let proofs = Vec::from_iter(proofs);
+        let proofs = proofs.iter().map(|proof| &proof[..]).collect();
+
         let mut header = Vec::new();
-        ForwardHeader { user: DEFAULT_USER, ..ForwardHeader::default() }.write(&mut header);
+        ForwardHeader { user: DEFAULT_USER, proofs, ..ForwardHeader::default() }.write(&mut header);
         let check = cluster.peers().identity_check(node, cluster.settings());
         Handshake::begin(connection, check, env.config, header)
     }

@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! proxy:    CLIENT FORWARD user db protocol address [OPTION ...] [SLOTS digest] [ID client]
-//!               [AFTER run records] [FIELDSET name count field ...]... [SCRIPTS text ...]
+//!               [AFTER run records] [PROOF hmac]... [FIELDSET name count field ...]...
+//!               [SCRIPTS text ...]
 //! upstream: +incarnation client-id (wrapped in a one-element push, except for the first header)
 //! proxy:    the requests of one per-node batch
 //! upstream: for each request, either its reply or the push [kind, detail]
@@ -48,6 +49,9 @@ bitflags! {
     }
 }
 
+/// A node has two secrets while `cluster-secret` is being rotated.
+const PROOFS_MAX: usize = 2;
+
 /// The arguments of CLIENT FORWARD. They apply to the requests up to the next header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardHeader<'a> {
@@ -63,6 +67,9 @@ pub struct ForwardHeader<'a> {
     pub client: Option<ClientId>,
     /// The end of the client's earlier messages, which its next ones must follow.
     pub after: Option<FeedPosition>,
+    /// In the first header of a link: a proof for each `cluster-secret` that the proxy node has. A
+    /// link needs one unless its user has all permissions.
+    pub proofs: Vec<&'a [u8]>,
     /// The names and the fields of the fieldsets that the requests need (HIMPORT).
     pub fieldsets: Vec<(&'a [u8], Vec<&'a [u8]>)>,
     /// The sources of the scripts that the requests refer to, as far as the proxy node has them. If
@@ -94,6 +101,9 @@ impl<'a> ForwardHeader<'a> {
         let counts =
             Vec::from_iter(self.fieldsets.iter().map(|(_, fields)| fields.len().to_string()));
         let mut lists: Vec<&[u8]> = Vec::new();
+        for proof in &self.proofs {
+            lists.extend([&b"PROOF"[..], proof]);
+        }
         for ((name, fields), count) in self.fieldsets.iter().zip(&counts) {
             lists.extend([&b"FIELDSET"[..], name, count.as_bytes()]);
             lists.extend(fields);
@@ -136,6 +146,7 @@ impl<'a> ForwardHeader<'a> {
                 b"SLOTS" => header.slots = Some(parse_i64(words.next()?)?),
                 b"ID" => header.client = Some(ClientId(parse_number(words.next()?)?)),
                 b"AFTER" => header.after = Some(FeedPosition::parse(words.next()?, words.next()?)?),
+                b"PROOF" if header.proofs.len() < PROOFS_MAX => header.proofs.push(words.next()?),
                 b"FIELDSET" => {
                     let name = words.next()?;
                     let count = parse_number(words.next()?)?;
@@ -288,6 +299,7 @@ mod tests {
             slots: Some(-7),
             client: Some(ClientId(9)),
             after: position,
+            proofs: vec![b"first", b"PROOF"],
             fieldsets: vec![(b"user", vec![b"SCRIPTS", b""])],
             scripts: Some(vec![b"SLOTS", b""]),
         };

@@ -20,8 +20,8 @@ const LISTS: usize = 200;
 const SECRET: &str = "a secret that is long enough for the bus";
 const LIBRARY: &str = "#!lua name=orders\nredis.register_function('one', function() return 1 end)";
 /// The permissions that the guide names.
-const BACKUP_RIGHTS: &str =
-    "+info +dbsize +replconf +psync +cluster|info +cluster|nodes +cluster|slots +cluster|shared";
+const BACKUP_RIGHTS: &str = "+info +dbsize +replconf +replconf|backup +psync \
+    +cluster|info +cluster|nodes +cluster|slots +cluster|shared";
 
 /// Returns all that the client has printed.
 pub fn run(mode: &str, port: u16, path: &Path, options: &str) -> Result<String, String> {

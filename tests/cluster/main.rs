@@ -1,6 +1,7 @@
 //! Cluster nodes over sockets. `src/simulator` simulates whole clusters.
 
 mod access;
+mod authority;
 mod backup;
 mod blessed_keys;
 mod bus;

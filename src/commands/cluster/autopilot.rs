@@ -148,6 +148,7 @@ fn nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
 
+    let shows_keys = ctx.may_read_any_key();
     let (autopilot, cluster, _) = ctx.core.autopilot_and_env().ok_or(Error::ClusterDisabled)?;
     let overview = autopilot.overview();
     let reply = &mut ctx.client.reply;
@@ -163,6 +164,7 @@ fn nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         let TopKeys { hottest, biggest } = &metrics.top_keys;
         for (name, keys) in [("hottest-keys", hottest), ("biggest-keys", biggest)] {
+            let keys = if shows_keys { &keys[..] } else { &[] };
             reply.bulk(name.as_bytes());
             reply.array(2 * keys.len());
             for key in keys {

@@ -80,33 +80,43 @@ impl CommandPermissions {
                     && commands.number(name).is_none()
                     && !has_blanks(name) =>
             {
-                self.note(*sign == b'+', name);
+                self.note(*sign == b'+', name, &[]);
             }
             [sign, b'@', category @ ..] => {
                 let members = commands.in_category(category).ok_or(RuleError::UnknownName)?;
                 for command in members {
                     self.set(command, *sign == b'+', commands);
                 }
-                self.note(*sign == b'+', &rule[1..]);
+                self.note(*sign == b'+', &rule[1..], &[]);
             }
-            [b'+', name @ ..] if name.contains(&b'|') => self.allow_part(name, commands)?,
+            [b'+', name @ ..] if name.contains(&b'|') && commands.number(name).is_none() => {
+                self.allow_first_arg(name, commands)?
+            }
             [sign, name @ ..] => {
                 let command = commands.number(name).ok_or(RuleError::UnknownName)?;
-                self.set(command, *sign == b'+', commands);
-                self.note(*sign == b'+', commands.full_name(command).as_bytes());
+                let allows = *sign == b'+';
+                self.set(command, allows, commands);
+
+                let unchanged = if allows { commands.actions(command) } else { 0..0 };
+                let unchanged = Vec::from_iter(unchanged.map(|action| commands.full_name(action)));
+                self.note(allows, commands.full_name(command).as_bytes(), &unchanged);
             }
             [] => {}
         }
         Ok(())
     }
 
-    /// Allows `command|word`: a subcommand, or a first argument of a command without subcommands.
-    fn allow_part(&mut self, name: &[u8], commands: &dyn CommandLookup) -> Result<(), RuleError> {
+    /// Allows `command|word` for a command without subcommands.
+    fn allow_first_arg(
+        &mut self,
+        name: &[u8],
+        commands: &dyn CommandLookup,
+    ) -> Result<(), RuleError> {
         let bar = name.iter().rposition(|&b| b == b'|').unwrap_or(name.len());
         let command = commands.number(&name[..bar]).ok_or(RuleError::UnknownName)?;
         let word = name.get(bar + 1..).unwrap_or_default();
 
-        if commands.is_subcommand(command) {
+        if commands.full_name(command).contains('|') {
             return Err(RuleError::FirstArgOfSubcommand);
         }
         if word.is_empty() || has_blanks(word) {
@@ -114,31 +124,45 @@ impl CommandPermissions {
         }
 
         if !commands.subcommands(command).is_empty() {
-            let subcommand = commands.number(name).ok_or(RuleError::UnknownName)?;
-            self.set(subcommand, true, commands);
-        } else {
-            self.first_args.insert(FirstArg { command, word: word.to_ascii_lowercase() });
+            return Err(RuleError::UnknownName);
         }
-        self.note(true, name);
+
+        self.first_args.insert(FirstArg { command, word: word.to_ascii_lowercase() });
+        self.note(true, name, &[]);
         Ok(())
     }
 
     /// Allows or forbids a command and its subcommands. Removes its rules for first arguments.
+    ///
+    /// Actions are forbidden together with their command. They are allowed only with its container,
+    /// as in `+cluster`, which stands for everything below it.
     fn set(&mut self, command: usize, allow: bool, commands: &dyn CommandLookup) {
         self.first_args.retain(|arg| arg.command != command);
-        for number in std::iter::once(command).chain(commands.subcommands(command)) {
+
+        let mut numbers = vec![command];
+        for subcommand in commands.subcommands(command) {
+            numbers.push(subcommand);
+            numbers.extend(commands.actions(subcommand));
+        }
+        if !allow {
+            numbers.extend(commands.actions(command));
+        }
+
+        for number in numbers {
             let bit = 1 << (number % 64);
             let word = &mut self.allowed[number / 64 % WORDS];
             *word = if allow { *word | bit } else { *word & !bit };
         }
     }
 
-    /// Adds a rule. Removes older rules for the command, its subcommands and its first arguments.
-    fn note(&mut self, allows: bool, name: &[u8]) {
+    /// Adds a rule, and removes the older rules that it overrides: those for the same command and
+    /// for everything below it. Rules that still decide about the actions `unchanged` are kept.
+    fn note(&mut self, allows: bool, name: &[u8], unchanged: &[&str]) {
         let name = name.to_ascii_lowercase();
-        self.rules.retain(|rule| {
-            let rest = rule.name.strip_prefix(name.as_slice());
-            !rest.is_some_and(|rest| matches!(rest, [] | [b'|', ..]))
+        self.rules.retain(|rule| match rule.name.strip_prefix(name.as_slice()) {
+            Some([]) => !rule.allows && !unchanged.is_empty(),
+            Some([b'|', ..]) => unchanged.iter().any(|action| action.as_bytes() == rule.name),
+            _ => true,
         });
         self.rules.push(Rule { allows, name });
     }

@@ -39,13 +39,16 @@ pub const COMMANDS_MAX: usize = 704;
 
 /// The command table. Rules use the declared names, which `rename-command` does not change.
 pub trait CommandLookup {
-    /// Returns the number of a command or subcommand (`container|word`). Case is ignored.
+    /// Returns the number of a command, a subcommand (`container|word`) or an action. Case is
+    /// ignored.
     fn number(&self, name: &[u8]) -> Option<usize>;
     fn full_name(&self, command: usize) -> &'static str;
-    fn is_subcommand(&self, command: usize) -> bool;
     /// Returns the numbers of the subcommands of a command.
     fn subcommands(&self, command: usize) -> Range<usize>;
-    /// Returns the numbers of the commands and subcommands in a category. `name` has no `@`.
+    /// Returns the numbers of the *actions* of a command or subcommand: the values of its first
+    /// argument that need a permission of their own, such as `cluster|shared|forget`.
+    fn actions(&self, command: usize) -> Range<usize>;
+    /// Returns the numbers of all that belongs to a category. `name` has no `@`.
     /// Returns `None` if the category does not exist.
     fn in_category(&self, name: &[u8]) -> Option<Vec<usize>>;
 }
@@ -177,10 +180,12 @@ impl Acl {
         self.users.get(id.0 as usize)
     }
 
-    /// Whether a user may act as any other user (CLIENT FORWARD).
-    pub fn may_forward(&self, id: UserId, config: &Config) -> bool {
-        let is_masteruser = |user: &User| config.masteruser.as_deref() == Some(&user.name);
-        self.get(id).is_some_and(|user| user.is_unrestricted() || is_masteruser(user))
+    /// Whether the other nodes may authenticate as this user: this node does, or the user has all
+    /// permissions.
+    pub fn is_node_user(&self, id: UserId, config: &Config) -> bool {
+        let is_own =
+            |name: &[u8]| name == config.node_user() || Some(name) == config.masteruser.as_deref();
+        self.get(id).is_some_and(|user| user.is_unrestricted() || is_own(&user.name))
     }
 
     pub fn by_name(&self, name: &[u8]) -> Option<(UserId, &User)> {

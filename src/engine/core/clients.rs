@@ -53,6 +53,7 @@ impl Core {
             sharding: self.keyspace.sharding(),
             connector: &self.connector,
             tls: self.certificates.for_primary(),
+            bus_security: self.certificates.for_bus(),
             ports: [self.ports.client, self.ports.tls],
             now_ms: self.now.ms(),
         };

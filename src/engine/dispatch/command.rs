@@ -401,6 +401,8 @@ pub struct Command {
     pub internal: bool,
     /// For an audited command: what is logged, and the handler that runs afterwards.
     pub(super) audit: Option<(Audit, Handler)>,
+    /// See [`Command::actions`].
+    pub(super) actions: &'static [&'static str],
     /// The subcommands. A command with subcommands is a container.
     pub subcommands: &'static [Command],
 }
@@ -436,6 +438,7 @@ impl Command {
             deprecated: None,
             internal: false,
             audit: None,
+            actions: &[],
             subcommands: &[],
         }
     }
@@ -572,6 +575,14 @@ impl Command {
     pub const fn audited(mut self, audit: Audit) -> Self {
         self.audit = Some((audit, self.handler));
         self.handler = audit_log::run;
+        self
+    }
+
+    /// Declares the values of the first argument that need an ACL permission of their own, each as
+    /// `full name|word`. Use this for the words that change something, if a user who only reads
+    /// needs the others. A rule that allows just this command does not allow its actions.
+    pub const fn actions(mut self, actions: &'static [&'static str]) -> Self {
+        self.actions = actions;
         self
     }
 

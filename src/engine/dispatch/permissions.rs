@@ -26,27 +26,38 @@ const _: () = assert!(super::registry::COMMANDS_MAX <= COMMANDS_MAX);
 
 impl CommandLookup for Table {
     fn number(&self, name: &[u8]) -> Option<usize> {
-        self.by_declared_name(name).map(|entry| usize::from(entry.id.0))
+        if let Some(entry) = self.by_declared_name(name) {
+            return Some(usize::from(entry.id.0));
+        }
+        let is_named = |action: &&str| name.eq_ignore_ascii_case(action.as_bytes());
+        Some(self.all().len() + self.actions.iter().position(is_named)?)
     }
 
     fn full_name(&self, command: usize) -> &'static str {
-        self.all()[command].full_name
-    }
-
-    fn is_subcommand(&self, command: usize) -> bool {
-        self.all()[command].container.is_some()
+        match self.all().get(command) {
+            Some(entry) => entry.full_name,
+            None => self.actions[command - self.all().len()],
+        }
     }
 
     fn subcommands(&self, command: usize) -> Range<usize> {
-        self.all()[command].subcommand_numbers()
+        self.all().get(command).map_or(0..0, Registered::subcommand_numbers)
+    }
+
+    fn actions(&self, command: usize) -> Range<usize> {
+        self.all().get(command).map_or(0..0, |entry| entry.actions.clone())
     }
 
     fn in_category(&self, name: &[u8]) -> Option<Vec<usize>> {
         let category = Categories::by_name(name)?;
-        let numbered = self.all().iter().enumerate();
-        let members =
-            numbered.filter(|(_, entry)| entry.command.acl_categories().contains(category));
-        Some(members.map(|(number, _)| number).collect())
+        let mut members = Vec::new();
+        for (number, entry) in self.all().iter().enumerate() {
+            if entry.command.acl_categories().contains(category) {
+                members.push(number);
+                members.extend(entry.actions.clone());
+            }
+        }
+        Some(members)
     }
 }
 
@@ -162,6 +173,7 @@ fn may_use_key(user: &User, db: usize, entry: &Registered, request: &Request<'_>
 /// channel. Returns `None` for all other commands.
 pub(super) fn sole_key(command: &Command) -> Option<Access> {
     let has_one = command.is_routed_by_one_key()
+        && command.actions.is_empty()
         && command.channels == Channels::None
         && command.databases() == DbReach::Selected
         && command.destination_db.is_none();
@@ -187,7 +199,7 @@ fn access_request<'a>(dbs: Dbs, entry: &Registered, args: Args<'a>) -> AccessReq
 
     let keys = keys.iter().map(|key| KeyUse { index: key.index, access: access(key.flags) });
     AccessRequest {
-        command: usize::from(entry.id.0),
+        command: entry.permission(args).0,
         args,
         databases: dbs.used_by(entry.command, args),
         keys: keys.collect(),
@@ -248,11 +260,12 @@ fn refuse(
     args: Args<'_>,
     denied: Denied,
 ) -> Error {
+    let (_, permission) = entry.permission(args);
     let (reason, object) = match denied {
         // Index 0 means that no argument names the database.
         Denied::Database(0) => (DenialReason::Database, entry.full_name.as_bytes()),
         Denied::Database(index) => (DenialReason::Database, args.at(index)),
-        Denied::Command => (DenialReason::Command, entry.full_name.as_bytes()),
+        Denied::Command => (DenialReason::Command, permission.as_bytes()),
         Denied::Key(index) => (DenialReason::Key, args.at(index)),
         Denied::Channel(index) => (DenialReason::Channel, args.at(index)),
     };
@@ -261,7 +274,7 @@ fn refuse(
     let what = match denied {
         Denied::Command => {
             let user = String::from_utf8_lossy(client.user_name(&core.acl));
-            format!("User {user} has no permissions to run the '{}' command", entry.full_name)
+            format!("User {user} has no permissions to run the '{permission}' command")
         }
         Denied::Database(_) => "No permissions to access database".to_owned(),
         Denied::Key(_) => "No permissions to access a key".to_owned(),
@@ -288,6 +301,11 @@ fn refuse(
 }
 
 impl<C: CoreView> Context<'_, C> {
+    /// The name of the client's user. Unlike its ID, it is not reused for another user.
+    pub fn user_name(&self) -> &[u8] {
+        self.client.user_name(&self.core.whole().acl)
+    }
+
     /// Whether the user may run the command, and has `access` to all keys with a prefix.
     pub fn may_use_prefix(&self, prefix: &[u8], access: Access) -> bool {
         let allows = |user: &User| {
@@ -299,12 +317,22 @@ impl<C: CoreView> Context<'_, C> {
             || self.core.whole().acl.get(self.client.user).is_some_and(allows)
     }
 
-    /// Whether the user may run the command and read a key that the request does not name.
-    pub fn may_read_key(&self, key: &[u8]) -> bool {
+    /// Whether the user may run the command, and has `access` to a key that the request does not
+    /// name.
+    pub fn may_use_key(&self, key: &[u8], access: Access) -> bool {
+        self.may_use_key_in(self.client.db, key, access)
+    }
+
+    pub(super) fn may_use_key_in(&self, db: usize, key: &[u8], access: Access) -> bool {
         let command = usize::from(self.command_id.0);
-        let allows = |user: &User| user.allows_one_key(command, self.client.db, key, Access::READ);
+        let allows = |user: &User| user.allows_one_key(command, db, key, access);
         self.client.is(ClientFlags::UNRESTRICTED)
             || self.core.whole().acl.get(self.client.user).is_some_and(allows)
+    }
+
+    /// Like [`Context::may_use_key`], for reading.
+    pub fn may_read_key(&self, key: &[u8]) -> bool {
+        self.may_use_key(key, Access::READ)
     }
 
     /// Whether the user may run the command and read every key.

@@ -31,9 +31,23 @@ pub struct Registered {
     /// For a subcommand: its word.
     reachable_as: Option<Box<[u8]>>,
     subcommands: Range<usize>,
+    /// The numbers of its [actions](Command::actions), which follow those of all commands.
+    pub(super) actions: Range<usize>,
 }
 
 impl Registered {
+    /// Returns the number and the name of the ACL permission that a request needs. It is that of
+    /// the command, unless the request names one of its actions.
+    pub fn permission(&self, args: Args<'_>) -> (usize, &'static str) {
+        let word = args.get(1 + usize::from(self.container.is_some())).unwrap_or_default();
+        for (number, name) in self.actions.clone().zip(self.command.actions) {
+            if word.eq_ignore_ascii_case(&name.as_bytes()[self.full_name.len() + 1..]) {
+                return (number, name);
+            }
+        }
+        (usize::from(self.id.0), self.full_name)
+    }
+
     /// Returns the index of the first key in `args`. Shard channels count as keys.
     #[inline]
     pub fn first_key(&self, args: Args<'_>) -> Option<usize> {
@@ -67,6 +81,8 @@ impl Registered {
 pub struct Table {
     /// Sorted by number. The subcommands of a container directly follow it.
     commands: Vec<Registered>,
+    /// The names of the actions of all commands, sorted by number.
+    pub(super) actions: Vec<&'static str>,
     /// A hash table of the names with open addressing. At least half of the slots are free.
     slots: Box<[Slot; SLOTS]>,
     /// Number of containers and plain commands that clients can call.
@@ -180,10 +196,19 @@ impl Table {
             }
         }
 
-        assert!(commands.len() <= COMMANDS_MAX, "SLOTS is too small");
+        let mut actions = Vec::new();
+        let command_count = commands.len();
+        for entry in &mut commands {
+            let first = command_count + actions.len();
+            entry.actions = first..first + entry.command.actions.len();
+            actions.extend(entry.command.actions);
+        }
+
+        assert!(command_count + actions.len() <= COMMANDS_MAX, "COMMANDS_MAX is too small");
         let slots = Box::new([Slot::default(); SLOTS]);
         let descriptions = commands.iter().map(|_| Description::default()).collect();
-        let mut table = Table { commands, slots, reachable: 0, renamed: Vec::new(), descriptions };
+        let mut table =
+            Table { commands, actions, slots, reachable: 0, renamed: Vec::new(), descriptions };
         table.index();
         table
     }
@@ -407,6 +432,7 @@ fn register(
         sole_key: permissions::sole_key(command),
         reachable_as: Some(command.name().as_bytes().into()),
         subcommands,
+        actions: 0..0,
     }
 }
 

@@ -16,6 +16,9 @@ use crate::replication::{ReplicaSession, Replication};
 /// Finds the cluster node of a replica. A replica that runs Redis sends no node ID, so it is
 /// recognized by its address.
 fn node_of(cluster: &Cluster, replica: &ReplicaSession) -> Option<NodeIndex> {
+    if !replica.options().is_node_user {
+        return None;
+    }
     if let Some(id) = &replica.options().node {
         return cluster.nodes().find(id);
     }

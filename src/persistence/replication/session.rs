@@ -55,6 +55,9 @@ pub struct ReplconfOptions {
     pub address: Option<Box<str>>,
     /// Only in cluster mode. Replicas that run Redis do not send their node ID.
     pub node: Option<NodeId>,
+    /// Whether PSYNC has found that the replica authenticated as the nodes of a cluster do. No
+    /// other replica counts as one of them, whatever it claims.
+    pub is_node_user: bool,
     /// In a shard with `min-replicas-to-ack`, the election term whose log the replica wants.
     pub term: Option<Term<NodeId>>,
     /// Whether the replica accepts a snapshot of unknown length with an EOF mark (`capa eof`).

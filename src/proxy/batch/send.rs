@@ -237,6 +237,7 @@ impl Batch {
             slots: if let Target::Owner(_, digest) = first { Some(digest) } else { None },
             client: needs_id.then_some(client.id),
             after: None,
+            proofs: Vec::new(),
             fieldsets: self.needed_fieldsets(client),
             // Under WATCH, send the scripts up front, because a refusal would cancel the watch.
             scripts: if self.sends_scripts || self.continues_watch {

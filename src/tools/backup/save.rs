@@ -56,9 +56,11 @@ fn report_completion(options: &CliOptions) {
     let reported =
         NodeConnection::first(options).and_then(|mut node| node.ask("REPLCONF BACKUP DONE"));
 
-    // Redis, Valkey and earlier releases refuse the option, which is a fatal error.
-    if let Err(ToolError::Transient(reason)) = reported {
-        eprintln!("Cannot update backup_last_time: {reason}");
+    // Redis and Valkey refuse the option, which is no reason for a warning.
+    match reported {
+        Err(ToolError::Fatal(reason)) if !reason.contains("NOPERM") => {}
+        Err(error) => eprintln!("Cannot update backup_last_time: {}", error.message()),
+        Ok(_) => {}
     }
 }
 

@@ -2,6 +2,7 @@
 //! `cluster-secret` is being rotated. It then tries both in turn on outgoing links, and detects the
 //! peer's mode from the first bytes on incoming links.
 
+use ring::hmac;
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 
@@ -22,6 +23,9 @@ pub enum LinkSecurity {
     /// TLS with a key derived from `cluster-secret`. The server name (SNI) identifies the secret.
     Secret(Tls),
 }
+
+/// Keeps a proof from being valid for any other use of the secret.
+const PROOF_LABEL: &[u8] = b"redis-rust link to ";
 
 impl LinkSecurity {
     /// [`LinkSecurity::choose`] decides with at most this many bytes.
@@ -61,6 +65,20 @@ impl LinkSecurity {
             LinkSecurity::Plain => None,
             LinkSecurity::Certificate(tls) | LinkSecurity::Secret(tls) => Some(tls),
         }
+    }
+
+    /// Returns the bytes that show the node `receiver` that their sender has this secret, on a
+    /// connection to its client port. They are an HMAC-SHA-256, and no other node accepts them.
+    /// Returns `None` for a mode without a secret.
+    pub fn proof(&self, receiver: &[u8]) -> Option<[u8; 32]> {
+        let tag = hmac::sign(self.tls()?.proof_key.as_ref()?, &[PROOF_LABEL, receiver].concat());
+        Some(tag.as_ref().try_into().expect("the length of SHA-256"))
+    }
+
+    /// Whether `proof` is the [`LinkSecurity::proof`] for `receiver`. It takes constant time.
+    pub fn accepts_proof(&self, receiver: &[u8], proof: &[u8]) -> bool {
+        let key = self.tls().and_then(|tls| tls.proof_key.as_ref());
+        key.is_some_and(|key| hmac::verify(key, &[PROOF_LABEL, receiver].concat(), proof).is_ok())
     }
 
     /// Whether a peer that connected with the mode `other` meets the requirements of this mode.

@@ -134,6 +134,8 @@ pub struct Tls {
     client: Option<(Arc<ClientConfig>, Arc<FailureLog>)>,
     /// The name that outgoing connections ask for (SNI).
     server_name: Option<ServerName<'static>>,
+    /// With `cluster-secret`: the key for [`LinkSecurity::proof`].
+    proof_key: Option<ring::hmac::Key>,
 }
 
 impl Tls {

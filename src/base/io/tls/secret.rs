@@ -14,7 +14,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ring::digest::{Digest, SHA256, digest};
-use ring::pbkdf2;
+use ring::{hmac, pbkdf2};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::sign::any_eddsa_type;
@@ -68,6 +68,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     let (header, seed) = key.split_at_mut(KEY_HEADER.len());
     header.copy_from_slice(&KEY_HEADER);
     seed.copy_from_slice(&derive_seed(secret));
+    let proof_key = hmac::Key::new(hmac::HMAC_SHA256, seed);
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..]))?;
 
     let public = signer.public_key().ok_or(CertificateError::BadEncoding)?.into_owned();
@@ -94,7 +95,11 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-    Ok(Tls { server_name: Some(server_name), ..Tls::new(server, client) })
+    Ok(Tls {
+        server_name: Some(server_name),
+        proof_key: Some(proof_key),
+        ..Tls::new(server, client)
+    })
 }
 
 /// Accepts only peers with the key that this node has itself.

@@ -85,11 +85,18 @@ pub(super) fn intercept(
 
 /// Implements CLIENT FORWARD. The first successful call turns the client into a link.
 pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) -> Result<(), Error> {
-    check_link_user(core, client)?;
+    if !client.is(ClientFlags::AUTHENTICATED) {
+        return Err(Error::NoAuth);
+    }
+    let header = ForwardHeader::parse(args).ok_or(Error::Syntax)?;
+    let has_secret = match client.link() {
+        Some(link) => link.has_secret,
+        None => proves_secret(core, &header),
+    };
+    check_link_user(core, client, has_secret)?;
     if !client.is_link() {
         client.check_may_change_kind()?;
     }
-    let header = ForwardHeader::parse(args).ok_or(Error::Syntax)?;
     let has = |option| header.options.contains(option);
 
     client.fieldsets = Default::default();
@@ -126,6 +133,7 @@ pub fn begin_node_batch(core: &mut Core, client: &mut Client, args: Args<'_>) ->
     let output_start = output_end(client);
     client.db = if user.is_ok() { header.db } else { 0 };
     let link = client.act_as(&core.acl, user, header.address);
+    link.has_secret = has_secret;
     link.slots = header.slots;
     link.client = header.client;
     link.has_scripts = header.scripts.is_some();
@@ -172,17 +180,28 @@ fn set_tracking(core: &mut Core, link: &mut Client, options: ForwardOptions) {
 
 /// Checks that the client may become a link. Because a link can impersonate any user, no ACL rule
 /// grants this: `+client` is common in existing ACL files.
-fn check_link_user(core: &mut Core, client: &Client) -> Result<(), Error> {
-    if !client.is(ClientFlags::AUTHENTICATED) {
-        return Err(Error::NoAuth);
-    } else if core.cluster.is_none() {
+fn check_link_user(core: &mut Core, client: &Client, has_secret: bool) -> Result<(), Error> {
+    if core.cluster.is_none() {
         return Err(Error::ClusterDisabled);
-    } else if client.may_be_link(&core.acl, &core.config) {
+    } else if client.may_be_link(has_secret, &core.acl, &core.config) {
         return Ok(());
     }
 
     core.log_denied(client, Actor::Client, DenialReason::Command, b"client|forward", None);
-    Err(Error::Custom("NOPERM Only masteruser or a user with all permissions may forward".into()))
+    let message =
+        "NOPERM Only masteruser with cluster-secret, or a user with all permissions, may forward";
+    Err(Error::Custom(message.into()))
+}
+
+/// Whether a header proves that its sender has one of this node's values of `cluster-secret`.
+fn proves_secret(core: &Core, header: &ForwardHeader<'_>) -> bool {
+    let Some(cluster) = &core.cluster else { return false };
+    let own_id = cluster.me().id;
+    let secrets = core.certificates.for_bus();
+    header
+        .proofs
+        .iter()
+        .any(|proof| secrets.iter().any(|secret| secret.accepts_proof(own_id.as_bytes(), proof)))
 }
 
 /// Returns the user for a per-node batch, or the error with which to fail each of its requests.

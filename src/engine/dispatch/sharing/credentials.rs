@@ -24,7 +24,7 @@ pub fn of_deleted_users<'a>(
 ) -> Result<ItemValues, Error> {
     let mut values = ItemValues::new();
     for name in names {
-        if name == node_user(&core.config) {
+        if name == core.config.node_user() {
             return Err(refusal(LOCKED_OUT));
         }
         values.insert(ItemKind::User.name(name), ItemValue::Deleted);
@@ -37,7 +37,7 @@ pub fn of_user(core: &Core, user: &User, rules: &[&[u8]]) -> Result<ItemValues, 
     let mut values = ItemValues::new();
     add_user(core, user, &mut values)?;
 
-    if *user.name == *node_user(&core.config) {
+    if *user.name == *core.config.node_user() {
         let added = rules.iter().rev().filter_map(|rule| rule.strip_prefix(b">")).map(Some);
         let passwords = [core.config.masterauth.as_deref()].into_iter().chain(added).chain([None]);
         let password = choose_password(core, &core.config, user, passwords)?;
@@ -71,7 +71,7 @@ pub fn of_directives(
         add_user(core, &default, &mut values)?;
     }
 
-    let user = match node_user(config) {
+    let user = match config.node_user() {
         DEFAULT_USER => &default,
         name => core.acl.by_name(name).ok_or_else(|| refusal(LOCKED_OUT))?.1,
     };
@@ -89,16 +89,6 @@ pub fn of_directives(
     Ok(values)
 }
 
-/// `masteruser` counts only together with `masterauth`.
-fn effective_masteruser(config: &Config) -> Option<&[u8]> {
-    config.masterauth.as_ref().and(config.masteruser.as_deref())
-}
-
-/// The user as which the nodes authenticate to each other.
-fn node_user(config: &Config) -> &[u8] {
-    effective_masteruser(config).unwrap_or(DEFAULT_USER)
-}
-
 /// Returns the first of `passwords` with which the nodes can work as `user`. `None` stands for not
 /// sending AUTH.
 fn choose_password<'a>(
@@ -111,14 +101,14 @@ fn choose_password<'a>(
         None => *user.name == *DEFAULT_USER,
         Some([]) => false,
         // AUTH without a name fails if the default user needs no password.
-        Some(_) => effective_masteruser(config).is_some() || !user.lacks_password(),
+        Some(_) => config.effective_masteruser().is_some() || !user.lacks_password(),
     };
     let password = passwords
         .into_iter()
         .find(|&password| can_be_sent(password) && user.accepts_password(password))
         .ok_or_else(|| refusal(LOCKED_OUT))?;
 
-    let present = core.acl.by_name(node_user(&core.config));
+    let present = core.acl.by_name(core.config.node_user());
     let keeps_permissions = present.is_none_or(|(_, present)| user.has_same_permissions(present));
     if !keeps_permissions && !user.is_unrestricted() {
         let reason = "the nodes authenticate as this user (masteruser), and need its permissions";
@@ -164,7 +154,7 @@ fn add_login(
 ) -> Result<(), Error> {
     check_nodes_take_secrets(core)?;
     let user = if password.is_some() {
-        effective_masteruser(config)
+        config.effective_masteruser()
     } else {
         config.masteruser.as_deref()
     };
