@@ -205,6 +205,56 @@ fn definitions_change_and_end() {
 }
 
 #[test]
+fn a_reader_cannot_change_an_index_or_disturb_its_other_users() {
+    const NOPERM: &str = "(error) NOPERM";
+    const OPEN_CURSOR: &str = "FT.AGGREGATE books * LOAD * WITHCURSOR COUNT 1";
+
+    let (node, mut owner) = library(&[]);
+    let cursor = say(&mut owner, OPEN_CURSOR).items()[1].int();
+    dialogue(
+        &mut owner,
+        &[
+            ("ACL SETUSER reader on nopass %R~book:* %R~public ~own* +@all", "OK"),
+            ("FT.ALIASADD shelf books", "OK"),
+            ("FT.DICTADD public dog", "1"),
+            ("FT.DICTADD private cat", "1"),
+        ],
+    );
+
+    let mut reader = node.connect();
+    dialogue(
+        &mut reader,
+        &[
+            ("AUTH reader x", "OK"),
+            ("FT.CREATE own PREFIX 1 own: SCHEMA title TEXT", "OK"),
+            ("FT.CREATE second PREFIX 1 book: SCHEMA title TEXT", NOPERM),
+            ("FT.ALTER books SCHEMA ADD author TEXT", NOPERM),
+            ("FT.SYNUPDATE books pets dog cat", NOPERM),
+            ("FT.ALIASADD mine books", NOPERM),
+            ("FT.ALIASUPDATE shelf own", NOPERM),
+            ("FT.ALIASDEL shelf", NOPERM),
+            ("FT.DROPINDEX books", NOPERM),
+            ("FT.ALIASLIST books", "[shelf]"),
+            ("FT.DICTDUMP public", "[dog]"),
+            ("FT.DICTADD own word", "1"),
+            ("FT.DICTADD public word", NOPERM),
+            ("FT.DICTDEL public dog", NOPERM),
+            ("FT.DICTDUMP private", NOPERM),
+            ("FT.SPELLCHECK own car TERMS INCLUDE private", NOPERM),
+            (&format!("FT.CURSOR READ books {cursor}"), "(error) Cursor not found"),
+            (&format!("FT.CURSOR DEL books {cursor}"), "(error) Cursor does not exist"),
+        ],
+    );
+
+    for _ in 0..128 {
+        assert_ne!(say(&mut reader, OPEN_CURSOR).items()[1].int(), 0);
+    }
+    dialogue(&mut reader, &[(OPEN_CURSOR, "(error) Too many cursors")]);
+    assert_ne!(say(&mut owner, OPEN_CURSOR).items()[1].int(), 0);
+    dialogue(&mut owner, &[(&format!("FT.CURSOR DEL books {cursor}"), "OK")]);
+}
+
+#[test]
 fn a_user_needs_all_keys_of_an_index() {
     let (node, mut client) = library(&[]);
     let open = say(&mut client, "FT.AGGREGATE books * LOAD * WITHCURSOR COUNT 1").items()[1].int();

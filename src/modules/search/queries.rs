@@ -57,6 +57,8 @@ pub struct Coordination {
 /// A query task, together with the state that its handler needs to resume it.
 pub struct QueryJob {
     pub task: Box<dyn QueryTask>,
+    /// The user who has sent the query. No other user can read or delete its cursor.
+    pub user: Box<[u8]>,
     /// The index on which the task runs.
     pub serial: IndexSerial,
     /// The [`Index::epoch`] when the task started; the task must restart if that changes. `None` if
@@ -239,6 +241,10 @@ impl Queries {
 
     pub fn cursors_of(&self, serial: IndexSerial) -> usize {
         self.cursors.values().filter(|(job, _)| job.serial == serial).count()
+    }
+
+    pub fn cursors_of_user(&self, serial: IndexSerial, user: &[u8]) -> usize {
+        self.cursors.values().filter(|(job, _)| job.serial == serial && *job.user == *user).count()
     }
 
     pub fn cursor(&self, id: u64) -> Option<&QueryJob> {

@@ -11,7 +11,7 @@ use config::acl::Access;
 use engine::module::Context;
 use engine::module::scatter_gather::parts_of;
 
-use super::{check_permissions, documents, find_index, index_of, missing_index};
+use super::{check_dictionary, check_permissions, documents, find_index, index_of, missing_index};
 use crate::catalog::{CatalogEdit, CatalogKind, CatalogName, SYNUPDATE, take_words};
 use crate::index::{IndexLayout, IndexSerial};
 use crate::schema::IndexFlags;
@@ -83,9 +83,13 @@ fn set(name: CatalogName, text: Vec<u8>) -> Result<Plan, Error> {
     Ok((vec![(name, Some(text))], None))
 }
 
+/// The access to the keys of an index that a user needs to create, change or drop it. Each of these
+/// affects the other users of those keys: their results, or the cost of their writes.
+const TO_CHANGE: Access = Access::all();
+
 /// Resolves the argument at position `at`, which may be an alias, to the name of an index.
-fn index_name(ctx: &mut Context<'_>, at: usize) -> Result<CatalogName, Error> {
-    find_index(ctx, at, Access::READ).map(|serial| index_of(ctx.core, serial).name.clone())
+fn index_name(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<CatalogName, Error> {
+    find_index(ctx, at, access).map(|serial| index_of(ctx.core, serial).name.clone())
 }
 
 fn text_of<'c>(ctx: &'c Context<'_>, index: &CatalogName) -> &'c [u8] {
@@ -104,7 +108,7 @@ pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
 
         let text = name.command(CatalogKind::Index.command(), ctx.args.iter_from(2));
         let layout = IndexLayout::of_entry(&name, &text)?.expect("the entry is an index");
-        check_permissions(ctx, &layout, Access::READ)?;
+        check_permissions(ctx, &layout, TO_CHANGE)?;
         check_budget(ctx, &layout)?;
         set(name, text)
     })?;
@@ -124,7 +128,7 @@ pub fn create(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD field...
 pub fn alter(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
-        let serial = find_index(ctx, 1, Access::READ)?;
+        let serial = find_index(ctx, 1, TO_CHANGE)?;
         let mut args = ctx.cursor(2);
         args.take_word("SKIPINITIALSCAN");
         if !args.take_word("SCHEMA") || !args.take_word("ADD") {
@@ -178,7 +182,7 @@ pub fn dropindex(ctx: &mut Context<'_>) -> Result<(), Error> {
     // blocks and is executed again.
     ctx.args = ctx.args.take(2);
     change(ctx, |ctx| {
-        let name = index_name(ctx, 1)?;
+        let name = index_name(ctx, 1, TO_CHANGE)?;
         let aliases: Vec<CatalogName> =
             ctx.core.search().indexes.catalog().aliases(&name).cloned().collect();
         Ok((aliases.into_iter().chain([name]).map(|name| (name, None)).collect(), None))
@@ -191,7 +195,7 @@ fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.search_mut().queries.take(ctx.client.id.0);
     let gathered = ctx.take_shard_replies();
     ctx.check_writable()?;
-    let serial = find_index(ctx, 1, Access::all())?;
+    let serial = find_index(ctx, 1, TO_CHANGE)?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
 
     // On the coordinator, the shards have finished deleting their keys.
@@ -294,7 +298,7 @@ pub fn aliasupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn set_alias(ctx: &mut Context<'_>) -> Result<Plan, Error> {
     let alias = named(ctx, CatalogKind::Alias);
-    let index = index_name(ctx, 2)?;
+    let index = index_name(ctx, 2, TO_CHANGE)?;
     if *index.bytes != *ctx.args.at(2) {
         return Err(error("Unknown index name (or name is an alias itself)"));
     }
@@ -307,14 +311,14 @@ fn set_alias(ctx: &mut Context<'_>) -> Result<Plan, Error> {
     set(alias, text)
 }
 
-/// Fails if the alias currently refers to an index that the user may not read, so that a user
+/// Fails if the alias currently refers to an index that the user may not change, so that a user
 /// cannot take an alias away from someone else's index.
 fn check_old_target(ctx: &mut Context<'_>) -> Result<(), Error> {
     let Some(index) = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(1)) else {
         return Ok(());
     };
     let layout = index.layout().clone();
-    check_permissions(ctx, &layout, Access::READ)
+    check_permissions(ctx, &layout, TO_CHANGE)
 }
 
 /// FT.ALIASDEL alias
@@ -330,7 +334,7 @@ pub fn aliasdel(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FT.ALIASLIST index
 pub fn aliaslist(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let index = index_name(ctx, 1)?;
+    let index = index_name(ctx, 1, Access::READ)?;
     // As in Redis, the index cannot be named by an alias here.
     if *index.bytes != *ctx.args.at(1) {
         return Err(super::missing_index(ctx, 1));
@@ -349,7 +353,7 @@ pub fn aliaslist(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FT.SYNUPDATE index group [SKIPINITIALSCAN] term...
 pub fn synupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
-        let name = index_name(ctx, 1)?;
+        let name = index_name(ctx, 1, TO_CHANGE)?;
         let mut terms = ctx.cursor(3);
         // Synonyms are expanded at query time, so there is no backfill to skip.
         while terms.take_word("SKIPINITIALSCAN") {}
@@ -397,28 +401,30 @@ pub fn syndump(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// FT.DICTADD dictionary term...
 pub fn dictadd(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, given| old | given)))
+    change(ctx, |ctx| edit_dictionary(ctx, |old, given| old | given))
 }
 
 /// FT.DICTDEL dictionary term...
 pub fn dictdel(ctx: &mut Context<'_>) -> Result<(), Error> {
-    change(ctx, |ctx| Ok(edit_dictionary(ctx, |old, given| old - given)))
+    change(ctx, |ctx| edit_dictionary(ctx, |old, given| old - given))
 }
 
 type Terms<'a> = BTreeSet<&'a [u8]>;
 
 /// Plans FT.DICTADD or FT.DICTDEL. `edit` combines the current terms with those in the arguments.
 fn edit_dictionary(
-    ctx: &Context<'_>,
+    ctx: &mut Context<'_>,
     edit: for<'a> fn(&Terms<'a>, &Terms<'a>) -> Terms<'a>,
-) -> Plan {
+) -> Result<Plan, Error> {
+    check_dictionary(ctx, 1, TO_CHANGE)?;
+
     let name = named(ctx, CatalogKind::Dictionary);
     let old: Terms =
         ctx.core.search().indexes.catalog().words(&name).into_iter().flatten().collect();
     let new = edit(&old, &ctx.args.iter_from(2).collect());
     let count = old.len().abs_diff(new.len());
     if count == 0 {
-        return (Vec::new(), Some(0));
+        return Ok((Vec::new(), Some(0)));
     }
 
     // A dictionary without terms is removed.
@@ -427,11 +433,12 @@ fn edit_dictionary(
     } else {
         Some(name.command(CatalogKind::Dictionary.command(), new.iter().copied()))
     };
-    (vec![(name, text)], Some(count))
+    Ok((vec![(name, text)], Some(count)))
 }
 
 /// FT.DICTDUMP dictionary
 pub fn dictdump(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_dictionary(ctx, 1, Access::READ)?;
     ctx.update_indexes();
     let terms = ctx
         .core

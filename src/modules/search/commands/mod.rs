@@ -58,7 +58,21 @@ fn check_permissions(
         return Ok(());
     };
     ctx.log_denied_keys(&[prefix, b"*"].concat());
-    Err(error("NOPERM User does not have the required permissions to query the index"))
+    let verb = if access.contains(Access::WRITE) { "change" } else { "query" };
+    Err(error(format_args!(
+        "NOPERM User does not have the required permissions to {verb} the index"
+    )))
+}
+
+/// Fails unless the user has `access` to the dictionary that the argument at position `at` names. A
+/// dictionary belongs to no index, so the user's key patterns apply to its name.
+fn check_dictionary(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<(), Error> {
+    let name = ctx.args.at(at);
+    if ctx.may_use_key(name, access) {
+        return Ok(());
+    }
+    ctx.log_denied_keys(name);
+    Err(error("NOPERM No permissions to access a dictionary"))
 }
 
 const SINCE: &str = "8.0.0";

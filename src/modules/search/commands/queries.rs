@@ -69,6 +69,15 @@ pub fn tagvals(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn spellcheck(ctx: &mut Context<'_>) -> Result<(), Error> {
+    const FIRST_OPTION: usize = 3;
+
+    // Both `TERMS INCLUDE name` and `TERMS EXCLUDE name` reveal the words of a dictionary.
+    for at in FIRST_OPTION..ctx.client_args().len() {
+        let name_at = at + 2;
+        if name_at < ctx.args.len() && ctx.args.at(at).eq_ignore_ascii_case(b"TERMS") {
+            super::check_dictionary(ctx, name_at, Access::READ)?;
+        }
+    }
     run(ctx, tasks::terms::begin_spell_check)
 }
 
@@ -169,6 +178,7 @@ pub(super) fn new_job(
     let began_ms = clock::now_ms();
     Ok(QueryJob {
         task,
+        user: ctx.user_name().into(),
         serial,
         epoch,
         awaits_new_fields,
@@ -320,7 +330,7 @@ fn prepare_to_keep(ctx: &mut Context<'_>, job: &mut QueryJob) -> Result<(), Erro
         && cursor.id == 0
         && !cursor.has_ended
     {
-        cursor.id = new_cursor_id(ctx.core, job.serial)?;
+        cursor.id = new_cursor_id(ctx.core, job.serial, &job.user)?;
     }
     Ok(())
 }
@@ -334,8 +344,9 @@ fn is_query_memory_full(core: &ModuleCore) -> bool {
     kept_query_bytes(core) > query_bytes_max(core)
 }
 
-fn new_cursor_id(core: &mut ModuleCore, serial: IndexSerial) -> Result<u64, Error> {
-    if is_query_memory_full(core) || core.search().queries.cursors_of(serial) >= info::CURSORS_MAX {
+fn new_cursor_id(core: &mut ModuleCore, serial: IndexSerial, user: &[u8]) -> Result<u64, Error> {
+    let open = core.search().queries.cursors_of_user(serial, user);
+    if is_query_memory_full(core) || open >= info::CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
     }
 
@@ -370,7 +381,8 @@ fn take_cursor(ctx: &mut Context<'_>, missing: &str) -> Result<Option<QueryJob>,
     }
 
     let serial = find_index(ctx, 2, Access::READ)?;
-    if ctx.core.search().queries.cursor(id).is_none_or(|job| job.serial != serial) {
+    let is_own = |job: &QueryJob| job.serial == serial && *job.user == *ctx.user_name();
+    if !ctx.core.search().queries.cursor(id).is_some_and(is_own) {
         return Err(error(format_args!("{missing}, id: {id}")));
     }
     Ok(ctx.core.search_mut().queries.take_cursor(id))

@@ -11,7 +11,7 @@ use super::{IndexView, QueryTask, TaskSetup};
 use crate::vectors::VectorIndex;
 use crate::work::WorkBudget;
 
-/// The maximum number of cursors per index on one node, as in Redis.
+/// The maximum number of cursors per index and user on one node. Redis has this limit per index.
 pub const CURSORS_MAX: usize = 128;
 const MEGABYTE: f64 = (1 << 20) as f64;
 /// Lets a shard report its last indexing error as the name of a sum. The name consists of this
