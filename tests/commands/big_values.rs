@@ -53,7 +53,15 @@ impl Measured {
 
 /// Bytes that differ from page to page.
 fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at / 4096 + at % 7) as u8).collect()
+    // Computing each of many megabytes is slow without optimization, so a block is repeated.
+    const BLOCK_BYTES: usize = 251 * 4096;
+    let block = Vec::from_iter((0..BLOCK_BYTES.min(len)).map(|at| (at / 4096 + at % 7) as u8));
+    let mut bytes = block.repeat(len.div_ceil(BLOCK_BYTES));
+    for (number, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
+        block[0] = number as u8;
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 /// Whether the reply is this bulk string. A failing test does not print the bytes.
