@@ -9,8 +9,8 @@ use base::resp::{Cursor, Error, OwnedArgs};
 use cluster::Fence;
 use config::SanitizeDumpPayload;
 use engine::core::value_limits;
-use engine::dispatch::Context;
 use engine::dispatch::declare::*;
+use engine::dispatch::{Context, linked_keys};
 use persistence::snapshot::file_dialect;
 use storage::keyspace::events::EventClass;
 use storage::keyspace::{FreeMode, Key};
@@ -19,7 +19,7 @@ use storage::rdb::dump::{self, BadFooter, PayloadChecksum};
 use storage::rdb::{
     CorruptData, RdbDialect, ReadLimits, UnsupportedData, WriteOptions, reason, unsupported, value,
 };
-use storage::value::ValueRef;
+use storage::value::{NewValue, Value, ValueRef};
 
 use super::expire::{is_past, removal};
 use super::keys::bless::NO_EVICT;
@@ -153,6 +153,9 @@ pub(super) fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
         Ok(value) => value,
         Err(corrupt) => return refuse_or_skip(ctx, body, corrupt, limits),
     };
+    if let NewValue::Owned(Value::Extension(value)) = &value {
+        linked_keys::check_revived(ctx, db, &key, ValueRef::Extension(&**value))?;
+    }
 
     if sanitizes {
         let looked_at = reason::packed_encodings(&value, type_byte.unwrap_or(0));

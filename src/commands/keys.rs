@@ -110,6 +110,7 @@ fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error>
     if !found && !replace_with_skipped(ctx, ctx.client.db, &to) {
         return Err(Error::NoSuchKey);
     }
+    linked_keys::check_revived_by_copy(ctx, &from, ctx.client.db, &to)?;
     Ok((from, to))
 }
 
@@ -146,6 +147,7 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     if from == to {
         return Err(Error::SameObject);
     }
+    linked_keys::check_revived_by_copy(ctx, &key, to, &key)?;
 
     let keyspace = &mut ctx.core.keyspace;
     let movable =
@@ -206,6 +208,7 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
         let [new_bytes, old_bytes] = [keyspace.peek(from_db, &from), keyspace.peek(to_db, &to)]
             .map(|record| record.map_or(0, Record::heap_bytes));
         ctx.check_room(new_bytes.saturating_sub(old_bytes))?;
+        linked_keys::check_revived_by_copy(ctx, &from, to_db, &to)?;
     }
 
     let keyspace = &mut ctx.core.keyspace;

@@ -158,6 +158,55 @@ fn a_rule_ends_with_either_key_and_is_not_copied() {
 }
 
 #[test]
+fn a_user_cannot_revive_a_rule_to_a_key_of_somebody_else() {
+    const REFUSAL: &str = "(error) NOPERM No permissions to access a linked key";
+
+    // The user has either end of the rule, and only reads the other.
+    for (own, other) in [("raw", "sum"), ("sum", "raw")] {
+        let node = Node::start();
+        let mut admin = node.connect();
+        create_rule(&mut admin);
+        converse(&mut admin, &format!("ACL SETUSER user on nopass +@all ~{own} ~copy %R~{other}"));
+
+        let payload = admin.run(&format!("DUMP {own}")).into_bytes();
+        dialogue(
+            &mut admin,
+            &[(&format!("COPY {own} copy"), "1"), (&format!("MOVE {own} 1"), "1")],
+        );
+
+        let mut user = node.connect();
+        dialogue(
+            &mut user,
+            &[
+                ("AUTH user any", "OK"),
+                (&format!("COPY copy {own}"), REFUSAL),
+                (&format!("RENAME copy {own}"), REFUSAL),
+                ("SELECT 1", "OK"),
+                (&format!("MOVE {own} 0"), REFUSAL),
+                ("SELECT 0", "OK"),
+            ],
+        );
+
+        let restore: [&[u8]; 4] = [b"RESTORE", own.as_bytes(), b"0", &payload];
+        assert_eq!(user.call(&restore).to_string(), REFUSAL);
+        dialogue(
+            &mut admin,
+            &[(&format!("COPY copy {own}"), "1"), ("TS.GET sum LATEST", "[0, 3]")],
+        );
+    }
+}
+
+#[test]
+fn a_user_cannot_attach_a_rule_to_a_key_that_it_may_not_read() {
+    let node = Node::start();
+    let mut user = node.connect();
+    converse(&mut user, "ACL SETUSER user on nopass +@all ~raw ~sum %W~secret");
+    converse(&mut user, "AUTH user any");
+    create_rule(&mut user);
+    dialogue(&mut user, &[("RENAME raw secret", "(error) NOPERM")]);
+}
+
+#[test]
 fn a_write_needs_permission_for_the_compactions() {
     let node = Node::start();
     let mut admin = node.connect();

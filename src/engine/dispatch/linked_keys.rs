@@ -13,21 +13,23 @@
 //! - Debug builds check that the handler uses no further keys (`audit.rs`).
 //!
 //! A link is *live* only while both values name each other ([`Extension::links`]). Deleting,
-//! expiring, overwriting or copying a key thus ends its links without a write to the other key, and
-//! a crafted RESTORE payload gains no access to another key. Only RENAME has to update both ends.
+//! expiring, overwriting or copying a key thus ends its links without a write to the other key.
+//! Only RENAME has to update both ends. The other end keeps its half of a link that has ended, so a
+//! command that stores a whole value could revive it. Such a command calls [`check_revived`].
 //!
 //! Requests are routed by their named keys alone, so a handler must not change a linked key in
 //! another slot.
 
 use std::collections::BTreeSet;
 
-use base::resp::Args;
+use base::resp::{Args, Error};
+use config::acl::Access;
 use storage::keyspace::audit::KeyAccess;
 use storage::keyspace::{Key, Keyspace, Lookup};
 use storage::value::{Extension, Record, ValueMut, ValueRef};
 
-use crate::core::{Core, ModuleCore};
-use crate::dispatch::{Command, keyspec};
+use crate::core::{Core, CoreView, ModuleCore};
+use crate::dispatch::{Command, Context, keyspec};
 
 /// A key in the selected database that a request uses without naming it.
 #[derive(Debug)]
@@ -119,6 +121,45 @@ pub fn changed(named: &NamedKey<'_>, out: &mut Vec<LinkedKey>) {
 /// key, so that replicas also find it missing.
 pub fn probe<'k>(keyspace: &'k mut Keyspace, db: usize, key: &Key<'_>) -> Option<&'k Record> {
     keyspace.lookup_read_with(db, key, Lookup::NOTOUCH | Lookup::NOSTATS | Lookup::NONOTIFY)
+}
+
+/// Fails if storing `value` under `key` could give the user access to another key. A copied or
+/// crafted value could receive the data of the keys that it links to, or supply data to them, so
+/// the user must be allowed to read and write those. It must also be allowed to read `key`, whose
+/// later writes may reach them.
+///
+/// It does not matter whether a link would be live now, because its other end may be in the middle
+/// of a migration.
+pub fn check_revived<C: CoreView>(
+    ctx: &Context<'_, C>,
+    db: usize,
+    key: &Key<'_>,
+    value: ValueRef<'_>,
+) -> Result<(), Error> {
+    let ValueRef::Extension(value) = value else { return Ok(()) };
+
+    let mut is_denied = false;
+    value.links(&mut |name| {
+        is_denied |= !ctx.may_use_key_in(db, key.bytes(), Access::READ);
+        is_denied |= !ctx.may_use_key_in(db, name, Access::all());
+    });
+    if is_denied {
+        return Err(Error::Custom("NOPERM No permissions to access a linked key".into()));
+    }
+    Ok(())
+}
+
+/// Like [`check_revived`], for the value of the key `from` in the selected database.
+pub fn check_revived_by_copy(
+    ctx: &Context<'_>,
+    from: &Key<'_>,
+    db: usize,
+    key: &Key<'_>,
+) -> Result<(), Error> {
+    match ctx.core.keyspace.peek(ctx.client.db, from) {
+        Some(record) => check_revived(ctx, db, key, record.value()),
+        None => Ok(()),
+    }
 }
 
 /// Keeps the links of a key live after it has been renamed.

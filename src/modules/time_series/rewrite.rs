@@ -7,7 +7,9 @@
 //! whose first byte gives its kind.
 
 use base::resp::{Args, Error};
+use engine::dispatch::linked_keys;
 use engine::module::{Context, values};
+use storage::value::ValueRef;
 use storage::value::extension::{Extension, ModuleField, ModuleFields};
 
 use crate::errors::tsdb;
@@ -90,6 +92,7 @@ pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     if part.eq_ignore_ascii_case(HEADER) {
         let series = file::load_header(&mut fields).ok_or_else(corrupt)?;
         create::check_absent(ctx, &key)?;
+        linked_keys::check_revived(ctx, ctx.client.db, &key, ValueRef::Extension(&series))?;
         values::store(ctx, &key, Box::new(series));
         values::changed(ctx, &key, "ts.create");
     } else if part.eq_ignore_ascii_case(SAMPLES) {
