@@ -170,11 +170,12 @@ impl Replication {
         self.link().is_some_and(|link| !link.is_up())
     }
 
-    /// Whether this replica has no TCP connection to its primary.
+    /// Whether this replica has no connection to its primary. That includes an attempt that has not
+    /// sent its first packet yet.
     pub fn is_dialing_primary(&self) -> bool {
         self.link().is_some_and(|link| match &link.state {
             LinkState::Down => true,
-            LinkState::Handshake(handshake) => handshake.is_dialing(),
+            LinkState::Handshake(handshake) => handshake.is_connecting(),
             LinkState::FullSync { .. } | LinkState::Loading { .. } | LinkState::Up { .. } => false,
         })
     }

@@ -161,6 +161,26 @@ fn no_voluntary_failover_goes_to_a_replica_behind_a_firewall() {
     });
 }
 
+/// A replica gives up a connection attempt and begins the next one in the same cron run, if its own
+/// timeout is earlier than the kernel's. It must not take that moment for a working link.
+#[test]
+fn a_primary_behind_a_firewall_stays_impaired_while_its_replica_redials() {
+    // The simulated kernel gives up on time, so only a fast clock makes the replica's timeout win.
+    const FAST_CLOCK_PPM: i64 = 300_000;
+
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 1, 1, "cluster-replica-no-failover yes");
+        simulated::host(1, |host| host.drift_ppm = FAST_CLOCK_PPM);
+        scenario.run_for(3 * TIMEOUT);
+
+        scenario.block_client_port(0);
+        let is_impaired = || scenario.health(0) == NodeHealth::Impaired(Impairment::ClientPort);
+        scenario.run_until("the impairment", 8 * TIMEOUT, is_impaired);
+        scenario.run_for(8 * TIMEOUT);
+        assert!(is_impaired() && !scenario.has_logged("no longer impaired"));
+    });
+}
+
 /// Without a quorum, only the primary has what it has accepted since the link broke.
 #[test]
 fn a_primary_behind_a_firewall_hands_over_only_if_no_write_is_lost() {
