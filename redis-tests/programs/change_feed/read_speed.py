@@ -13,7 +13,8 @@ import sys
 import time
 
 from deployment import HOST, Lab, arguments
-from write_cost import Writers, encode
+from servers import encode
+from write_cost import Writers
 
 RECORDS_PER_SECOND_MIN = 200_000
 PING_MS_MAX = 20
@@ -25,7 +26,7 @@ def ping_until(stop, port, slowest_ms):
     connection = socket.create_connection((HOST, port))
     while not stop.wait(0.001):
         started = time.monotonic()
-        connection.sendall(encode(b"PING"))
+        connection.sendall(encode([b"PING"]))
         assert connection.recv(len(PONG), socket.MSG_WAITALL) == PONG
         slowest_ms.value = max(slowest_ms.value, (time.monotonic() - started) * 1000)
 
@@ -36,7 +37,7 @@ def read_commands(port, cursor, count):
     progressed = time.monotonic()
     while count > 0:
         # The PONG marks the end of the reply.
-        connection.sendall(encode(b"CHANGES", b"READ", cursor, b"BLOCK", b"1000") + encode(b"PING"))
+        connection.sendall(encode([b"CHANGES", b"READ", cursor, b"BLOCK", b"1000"]) + encode([b"PING"]))
         reply = bytearray()
         while not reply.endswith(PONG):
             received = connection.recv(1 << 20)

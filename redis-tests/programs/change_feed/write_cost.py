@@ -14,7 +14,8 @@ from pathlib import Path
 from deployment import HOST, Lab, Node, arguments, wait_until
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
-from instructions import encode, measure
+from instructions import measure
+from servers import encode
 
 MB = 1 << 20
 CONNECTIONS = 50
@@ -24,7 +25,7 @@ VALUE = b"x" * 100
 
 
 def set_command(number):
-    return encode(b"SET", b"key:%08d" % number, VALUE)
+    return encode([b"SET", b"key:%08d" % number, VALUE])
 
 
 class Writers:
