@@ -204,6 +204,15 @@ pub async fn compare_replicas(nodes: &Nodes) -> Result<(), Finding> {
     .await
 }
 
+/// Like [`compare_replicas`], but resolves the disputes that need an operator, as [`heal`] does.
+pub async fn heal_replicas(nodes: &Nodes) -> Result<(), Finding> {
+    let compared = compare_replicas(nodes).await;
+    if compared.is_err() && give_up_kept_data(nodes).await {
+        return compare_replicas(nodes).await;
+    }
+    compared
+}
+
 /// The last line of each server log.
 pub fn last_lines(nodes: &Nodes) -> String {
     let line =

@@ -225,7 +225,7 @@ impl Standby {
             Contents::of_primaries(source).compare(&found).map_err(wrong)
         })
         .await?;
-        healing::compare_replicas(&self.nodes).await?;
+        healing::heal_replicas(&self.nodes).await?;
         if !Contents::of_primaries(source).open_slots.is_empty() {
             return Ok(());
         }
