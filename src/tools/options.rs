@@ -43,7 +43,7 @@ standard input, one on each line.
   --tls                connect with TLS, with these options:
     --cacert FILE, --cacertdir DIR   the trusted certificates
     --cert FILE, --key FILE          the client's certificate
-    --sni NAME                       the name that the server must have
+    --sni NAME                       the name to ask the server for, and to accept
     --insecure                       accept any certificate
   --readyz             ask /readyz on the http-port that -p names (with --tls, the
                        http-tls-port), and exit with code 1 unless it is ready
