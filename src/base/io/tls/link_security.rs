@@ -71,13 +71,13 @@ impl LinkSecurity {
     /// connection to its client port. They are an HMAC-SHA-256, and no other node accepts them.
     /// Returns `None` for a mode without a secret.
     pub fn proof(&self, receiver: &[u8]) -> Option<[u8; 32]> {
-        let tag = hmac::sign(self.tls()?.proof_key.as_ref()?, &[PROOF_LABEL, receiver].concat());
+        let tag = hmac::sign(self.tls()?.proof_key.as_deref()?, &[PROOF_LABEL, receiver].concat());
         Some(tag.as_ref().try_into().expect("the length of SHA-256"))
     }
 
     /// Whether `proof` is the [`LinkSecurity::proof`] for `receiver`. It takes constant time.
     pub fn accepts_proof(&self, receiver: &[u8], proof: &[u8]) -> bool {
-        let key = self.tls().and_then(|tls| tls.proof_key.as_ref());
+        let key = self.tls().and_then(|tls| tls.proof_key.as_deref());
         key.is_some_and(|key| hmac::verify(key, &[PROOF_LABEL, receiver].concat(), proof).is_ok())
     }
 

@@ -135,7 +135,7 @@ pub struct Tls {
     /// The name that outgoing connections ask for (SNI).
     server_name: Option<ServerName<'static>>,
     /// With `cluster-secret`: the key for [`LinkSecurity::proof`].
-    proof_key: Option<ring::hmac::Key>,
+    proof_key: Option<Arc<ring::hmac::Key>>,
 }
 
 impl Tls {

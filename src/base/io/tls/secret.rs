@@ -68,7 +68,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     let (header, seed) = key.split_at_mut(KEY_HEADER.len());
     header.copy_from_slice(&KEY_HEADER);
     seed.copy_from_slice(&derive_seed(secret));
-    let proof_key = hmac::Key::new(hmac::HMAC_SHA256, seed);
+    let proof_key = Arc::new(hmac::Key::new(hmac::HMAC_SHA256, seed));
     let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&key[..]))?;
 
     let public = signer.public_key().ok_or(CertificateError::BadEncoding)?.into_owned();
