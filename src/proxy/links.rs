@@ -356,7 +356,8 @@ impl Links {
         let token = PollSource::Forward(self.all.vacant_key()).token();
         let connection = Outgoing::new(env.connector.connect(destination, Some(token)));
 
-        // A user with all permissions needs no proof, and the previous release rejects one.
+        // A user with all permissions need not prove `cluster-secret`. The proof is then left out,
+        // because the previous release rejects the option PROOF.
         let user = env.acl.by_name(env.config.node_user());
         let is_unrestricted = user.is_some_and(|(_, user)| user.is_unrestricted());
         let secrets = if is_unrestricted { &[] } else { env.bus_security };

@@ -180,8 +180,8 @@ impl Acl {
         self.users.get(id.0 as usize)
     }
 
-    /// Whether the other nodes may authenticate as this user: this node does, or the user has all
-    /// permissions.
+    /// Whether a client with this user may claim to be another node. That is true for `masteruser`,
+    /// for the user that this node itself authenticates as, and for users with all permissions.
     pub fn is_node_user(&self, id: UserId, config: &Config) -> bool {
         let is_own =
             |name: &[u8]| name == config.node_user() || Some(name) == config.masteruser.as_deref();

@@ -1,8 +1,8 @@
 //! The part of a node that modules may use.
 //!
 //! A module gets the keys, the configuration and the derived indexes. It cannot reach the log,
-//! the users or other clients, and it cannot change the configuration or the cluster. What it needs
-//! from those is an operation of [`ModuleCore`] or of its `Context`.
+//! the users or other clients, and it cannot change the configuration or the cluster. A module that
+//! depends on one of these calls a method of [`ModuleCore`] or of its `Context`.
 
 use base::io::reclaimer::Reclaimer;
 use base::rng::Rng;

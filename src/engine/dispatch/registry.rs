@@ -36,8 +36,9 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// Returns the number and the name of the ACL permission that a request needs. It is that of
-    /// the command, unless the request names one of its actions.
+    /// Returns the number and the name of the ACL permission that a request needs. A request for
+    /// an action, such as CLUSTER SHARED FORGET, needs that action's permission. Any other request
+    /// needs the permission of its command.
     pub fn permission(&self, args: Args<'_>) -> (usize, &'static str) {
         let word = args.get(1 + usize::from(self.container.is_some())).unwrap_or_default();
         for (number, name) in self.actions.clone().zip(self.command.actions) {
